@@ -97,7 +97,7 @@ func (f *feeder) feed(s span) {
 	for from := s.from; from < s.to; from += 128 {
 		b := Batch[*payload]{
 			Partition: PartitionID{Index: s.partition}, End: s.logEnd,
-			Next: Position{min(s.to, from+128), s.epoch}, Rewinds: f.partitions[s.partition].rewinds,
+			Next: Position{min(s.to, from+128), s.epoch}, Rewinds: f.partitions[s.partition].admission.rewinds,
 		}
 		for offset := from; offset < b.Next.Offset; offset++ {
 			b.Records = append(b.Records, Record[*payload]{
@@ -117,7 +117,7 @@ func TestDroppedArrivalsAreFetchedAgainFromATruncation(t *testing.T) {
 	f.feed(span{epoch: 2, from: 150, to: 350, logEnd: 350})
 
 	f.isPostponed, f.holdsCalls = func(*payload) bool { return true }, false
-	f.replies = []Event{CallDone[*payload]{Call: f.running[0], Result: postponedForADay}}
+	f.replies = []Event{CallDone[*payload]{Call: f.calls.running[0], Result: postponedForADay}}
 	f.post(Fetched[*payload]{PartsPerResponse: 1, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
 	f.pass(2 * time.Second)
 
@@ -133,13 +133,13 @@ func TestArrivalsOfAPausedPartitionLeaveTheirResponse(t *testing.T) {
 	f.feed(span{to: 20, logEnd: 1e6})
 	f.pass(2 * time.Second)
 	p := f.partitions[1]
-	for offset := int64(0); !p.isAtQuota; offset += 31 {
+	for offset := int64(0); !p.quota.isReached; offset += 31 {
 		f.feed(span{partition: 1, from: offset, to: offset + 31, logEnd: 1e6})
 	}
 	f.pass(10 * time.Second)
 
-	require.NotEmpty(t, p.arrivals)
-	for _, a := range p.arrivals {
+	require.NotEmpty(t, p.arrivals.batches)
+	for _, a := range p.arrivals.batches {
 		for _, r := range a.Records {
 			require.True(t, r.Value.isDetached)
 		}
@@ -156,7 +156,7 @@ func TestBytesThatTheSourceHasDroppedTakeNoRoom(t *testing.T) {
 	f.feed(span{from: 250, to: 260, logEnd: 1e6, sourceBytes: 590_000})
 	f.pass(5 * time.Second)
 
-	assert.Equal(t, gateOpen, f.partitions[1].gate)
+	assert.Equal(t, fetching, f.partitions[1].admission.mode)
 }
 
 // One record would otherwise keep the copies of all the others in memory.
@@ -213,7 +213,7 @@ func TestBacklogsThatGetNoRecordsGiveUpTheirPlace(t *testing.T) {
 		f.pass(time.Second)
 		open := 0
 		for _, p := range f.partitions {
-			if p.gate == gateOpen {
+			if p.admission.mode == fetching {
 				open, wasOpen[p.id.Index] = open+1, true
 			}
 		}

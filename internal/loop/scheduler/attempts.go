@@ -9,7 +9,7 @@ import "time"
 // does a consumer group after it has trimmed the partition.
 type attempts struct {
 	charged map[recordID]charge
-	pruneAt int // the size of charged
+	pruneAt int // the size of charged at which it is next pruned, if that is at least minPruneAt
 }
 
 type recordID struct {
@@ -17,6 +17,7 @@ type recordID struct {
 	offset    int64
 }
 
+// charge is what [attempts] knows about one record.
 type charge struct {
 	failures int
 	seenAt   time.Time // when the member was last known to have the record
@@ -26,40 +27,52 @@ const minPruneAt = 1024
 
 func (r *Record[R]) id() recordID { return recordID{r.partition.id, r.Offset} }
 
-func (s *Scheduler[R]) chargeFailure(r *Record[R]) {
-	a := &s.attempts
+// add charges a failure to a record.
+func (a *attempts) add(id recordID, now time.Time) {
 	if a.charged == nil {
 		a.charged = make(map[recordID]charge)
 	}
-	a.charged[r.id()] = charge{a.charged[r.id()].failures + 1, s.now}
-	if len(a.charged) >= max(a.pruneAt, minPruneAt) {
-		s.pruneCharges()
-		a.pruneAt = 2 * len(a.charged)
+	a.charged[id] = charge{failures: a.charged[id].failures + 1, seenAt: now}
+}
+
+// noteSeen records that the member still has a record.
+func (a *attempts) noteSeen(id recordID, now time.Time) {
+	if c, ok := a.charged[id]; ok {
+		a.charged[id] = charge{failures: c.failures, seenAt: now}
 	}
 }
 
-// forgetFailures follows the commit of a record.
-func (s *Scheduler[R]) forgetFailures(r *Record[R]) {
-	if len(s.attempts.charged) > 0 {
-		delete(s.attempts.charged, r.id())
+// forget drops the count of a record that is committed.
+func (a *attempts) forget(id recordID) {
+	if len(a.charged) > 0 {
+		delete(a.charged, id)
 	}
 }
 
-// pruneCharges forgets the records that have gone to other members.
-func (s *Scheduler[R]) pruneCharges() {
-	charged := s.attempts.charged
+func (a *attempts) needsPruning() bool { return len(a.charged) >= max(a.pruneAt, minPruneAt) }
+
+// prune forgets the records that have gone to other members.
+func (a *attempts) prune(mayReturn func(id PartitionID, seenAt time.Time) bool) {
+	for id, c := range a.charged {
+		if !mayReturn(id.partition, c.seenAt) {
+			delete(a.charged, id)
+		}
+	}
+	a.pruneAt = 2 * len(a.charged)
+}
+
+// chargeFailure counts a failure of r, and prunes the counts whenever their number has doubled.
+func (s *Scheduler[R]) chargeFailure(r *Record[R]) {
+	s.attempts.add(r.id(), s.clock.now)
+	if !s.attempts.needsPruning() {
+		return
+	}
 	for _, p := range s.partitions {
-		for r := p.head; r != nil; r = r.next {
-			if c, ok := charged[r.id()]; ok {
-				charged[r.id()] = charge{c.failures, s.now}
-			}
+		for buffered := p.head; buffered != nil; buffered = buffered.next {
+			s.attempts.noteSeen(buffered.id(), s.clock.now)
 		}
 	}
-	for id, c := range charged {
-		if !s.policy.mayGetAgain(id.partition, c.seenAt) {
-			delete(charged, id)
-		}
-	}
+	s.attempts.prune(s.policy.mayGetRecordAgain)
 }
 
 // failuresOf returns [Call.Failures].

@@ -16,17 +16,17 @@ import (
 //   - The member stops or gives up partitions. A drain starts no serial call otherwise, but these records
 //     would be committed by now if they had not waited.
 type batchWait struct {
-	isWaiting bool
-	hasWaited bool // since the last call of fresh records
-	missing   int  // records, while it is waiting
+	isWaiting bool // fresh records are held back now
+	hasWaited bool // they have been held back since the last call of fresh records
+	missing   int  // while isWaiting, how many more records would fill the call
 
 	cohorts []cohort // oldest first; a record from before them waits no longer
-	// followsAbort is set until the next call. A share group fetches an aborted transaction's records again,
-	// and they would look new.
+	// followsAbort is set from a share group's abort until the next call. The group delivers the aborted transaction's
+	// records again, and they would look new.
 	followsAbort bool
 
-	longestLock time.Duration // the most that a LocksLeft has had
-	locksEndAt  time.Time     // zero if unknown
+	longestLock time.Duration // the most time that a [LocksLeft] has had
+	locksEndAt  time.Time     // when the wait must end because a lock runs out; zero if unknown
 }
 
 // cohort is the records that have entered the buffer at one time, by the seqs of the first and the last.
@@ -35,89 +35,54 @@ type cohort struct {
 	at          time.Time
 }
 
-// lockReserve is the fraction of a lock at which the wait ends. The source renews a lock when a quarter
+// lockMargin ends the wait when 1/lockMargin of a lock is left. The source renews a lock when a quarter
 // of what it reports is left, so only a lock that is not renewed gets this far.
-const lockReserve = 6
+const lockMargin = 6
 
-// startWait follows a record's entry into the buffer.
-func (s *Scheduler[R]) startWait(r *Record[R]) {
-	if s.cfg.BatchWait == 0 {
-		return
+// noteRecord starts the wait of a record that has entered the buffer.
+func (b *batchWait) noteRecord(seq uint64, now time.Time) {
+	if n := len(b.cohorts); n == 0 || !b.cohorts[n-1].at.Equal(now) {
+		b.cohorts = append(b.cohorts, cohort{first: seq, at: now})
 	}
-	b := &s.batch
-	if n := len(b.cohorts); n == 0 || !b.cohorts[n-1].at.Equal(s.now) {
-		b.cohorts = append(b.cohorts, cohort{first: r.seq, at: s.now})
-	}
-	b.cohorts[len(b.cohorts)-1].last, b.locksEndAt = r.seq, time.Time{}
+	b.cohorts[len(b.cohorts)-1].last = seq
+	b.locksEndAt = time.Time{}
 }
 
-func (s *Scheduler[R]) noteLocksLeft(left time.Duration) {
-	b := &s.batch
+// noteLocksLeft sets locksEndAt from the least time that a queued record's lock has left.
+func (b *batchWait) noteLocksLeft(left time.Duration, now time.Time) {
 	b.longestLock = max(b.longestLock, left)
-	b.locksEndAt = s.now.Add(left - b.longestLock/lockReserve)
+	b.locksEndAt = now.Add(left - b.longestLock/lockMargin)
 }
 
-// regulateBatch decides whether fresh records wait. During a call, those behind it are not listed yet.
-func (s *Scheduler[R]) regulateBatch() {
-	if s.cfg.BatchWait == 0 || len(s.running) > 0 {
-		return
-	}
-	b, records, oldest, mayWait := &s.batch, 0, uint64(math.MaxUint64), true
-	for _, t := range s.turns.lines[fresh] {
-		p := t.partition
-		first := p.queues[fresh][0]
-		records, oldest = records+s.freshIn(p), min(oldest, first.seq)
-		isFetched := !p.isAtQuota && p.gate == gateOpen && !s.isSkipped(p)
-		mayWait = mayWait && first.cause == nil && isFetched
-	}
-	for len(b.cohorts) > 0 && b.cohorts[0].last < oldest {
+// noteFailedCommit sets followsAbort from the verdict for the records of a share group's failed commit.
+func (b *batchWait) noteFailedCommit(verdict Verdict) { b.followsAbort = verdict == Requeue }
+
+// dropCohortsBefore forgets the cohorts that end before a seq.
+func (b *batchWait) dropCohortsBefore(seq uint64) {
+	for len(b.cohorts) > 0 && b.cohorts[0].last < seq {
 		b.cohorts = b.cohorts[1:]
 	}
-	b.missing = s.batchSize() - records
-	b.isWaiting = records > 0 && b.missing > 0 && mayWait && !s.endsBatchEarly() && !s.hasWaitedForBatch(oldest)
-	b.hasWaited = b.hasWaited || b.isWaiting
 }
 
-// batchSize returns how many records to wait for. A share group whose calls are slow locks no more than
-// it can run soon (rule 13).
-func (s *Scheduler[R]) batchSize() int {
-	switch size := &s.deliveries.size; {
-	case s.cfg.BatchWait == 0:
-		return 0
-	case max(size.last.took, size.other.took) >= SlowCall:
-		return min(size.records, s.cfg.MaxRecords)
-	}
-	return s.cfg.MaxRecords
+// isOver reports whether the oldest fresh record, given by its seq, has waited for limit. If not, it arranges for a Tick.
+func (b *batchWait) isOver(oldest uint64, limit time.Duration, clock *clock) bool {
+	hasNoCohort := len(b.cohorts) == 0 || oldest < b.cohorts[0].first
+	return hasNoCohort || clock.hasCome(b.cohorts[0].at.Add(limit))
 }
 
-func (s *Scheduler[R]) endsBatchEarly() bool {
-	b := &s.batch
-	isDraining := s.stopping || s.ending != nil || len(s.revocations) > 0
-	isFull := s.policy.room() <= 0 && len(s.done) == 0 && s.operation == opNone // no commit will make room
-	return isDraining || isFull || b.followsAbort || !b.locksEndAt.IsZero() && s.hasCome(b.locksEndAt)
-}
-
-func (s *Scheduler[R]) hasWaitedForBatch(oldest uint64) bool {
-	cohorts := s.batch.cohorts
-	return len(cohorts) == 0 || oldest < cohorts[0].first || s.hasCome(cohorts[0].at.Add(s.cfg.BatchWait))
-}
-
-// flushBatch follows the start of a drain, and lets it run the records that have been waiting.
-func (s *Scheduler[R]) flushBatch() {
-	if !s.batch.isWaiting {
-		return
-	}
-	for _, t := range s.turns.lines[fresh] {
-		if p := t.partition; s.isGivingUp(p) {
-			p.drainUpTo = s.seq + 1
-		}
+func (b *batchWait) setWaiting(isWaiting bool, missing int) {
+	b.isWaiting = isWaiting
+	b.missing = missing
+	if isWaiting {
+		b.hasWaited = true
 	}
 }
 
-// endBatch follows the start of a call of fresh records, and reports whether they have waited.
-func (s *Scheduler[R]) endBatch() (hasWaited bool) {
-	b := &s.batch
-	hasWaited, b.hasWaited, b.followsAbort = b.hasWaited, false, false
+// endWait records the start of a call of fresh records, and reports whether they have waited.
+func (b *batchWait) endWait() (hasWaited bool) {
+	hasWaited = b.hasWaited
+	b.hasWaited = false
+	b.followsAbort = false
 	return hasWaited
 }
 
@@ -127,4 +92,65 @@ func (b *batchWait) awaited(limit int) int {
 		return min(limit, b.missing)
 	}
 	return limit
+}
+
+// regulateBatch decides whether fresh records wait. During a call, those behind it are not listed yet.
+func (s *Scheduler[R]) regulateBatch() {
+	if s.cfg.BatchWait == 0 || len(s.calls.running) > 0 {
+		return
+	}
+	records := 0
+	oldest := uint64(math.MaxUint64)
+	mayWait := true
+	for _, t := range s.turns.lines[fresh] {
+		p := t.partition
+		first := p.queues[fresh][0]
+		records += p.freshRecords(s.cfg.Ordering)
+		oldest = min(oldest, first.seq)
+		isFetched := !p.quota.isReached && p.admission.mode == fetching && !s.isSkipped(p)
+		wasInCall := first.cause != nil
+		if !isFetched || wasInCall {
+			mayWait = false
+		}
+	}
+	s.batch.dropCohortsBefore(oldest)
+	missing := s.batchSize() - records
+	isPartial := records > 0 && missing > 0
+	isWaiting := isPartial && mayWait && !s.endsBatchEarly() && !s.batch.isOver(oldest, s.cfg.BatchWait, &s.clock)
+	s.batch.setWaiting(isWaiting, missing)
+}
+
+// batchSize returns how many records to wait for. A share group whose calls are slow locks no more than
+// it can run soon (rule 13).
+func (s *Scheduler[R]) batchSize() int {
+	switch {
+	case s.cfg.BatchWait == 0:
+		return 0
+	case s.fetchSize.hasSlowCalls():
+		return min(s.fetchSize.records, s.cfg.MaxRecords)
+	}
+	return s.cfg.MaxRecords
+}
+
+// endsBatchEarly checks those reasons to end the wait that concern the whole member.
+func (s *Scheduler[R]) endsBatchEarly() bool {
+	isDraining := s.shutdown.isActive || s.unwritables.ending != nil || s.rebalance.isWaiting()
+	expectsCommit := len(s.pending.calls) > 0 || s.destination.operation != opNone
+	staysFull := s.policy.freeBytes() <= 0 && !expectsCommit
+	if isDraining || staysFull || s.batch.followsAbort {
+		return true
+	}
+	return !s.batch.locksEndAt.IsZero() && s.clock.hasCome(s.batch.locksEndAt)
+}
+
+// flushBatch lets a drain that has just begun run the records that have been waiting for a full call.
+func (s *Scheduler[R]) flushBatch() {
+	if !s.batch.isWaiting {
+		return
+	}
+	for _, t := range s.turns.lines[fresh] {
+		if p := t.partition; s.isGivingUp(p) {
+			p.drainUpTo = s.clock.seq + 1
+		}
+	}
 }

@@ -1,105 +1,49 @@
 package scheduler
 
-import "time"
-
-// buffer tracks fetching and memory. Once output takes half of MaxBytes, or that of partitions with a
-// failing record a quarter, only each partition's oldest record may start. Partitions with little output
-// share another quarter. A share group waits for the next commit instead.
+// buffer counts the memory that MaxBytes limits: the buffered records, and the output that their calls hold.
 type buffer struct {
-	skips
-
-	bytes, output int64 // bytes includes output
-
-	fetching, canceling bool
-	fetchSince          time.Time
-	more                bool // the last fetch left records behind
-	fetchBackoff        throttle
-	fetchErr            error
+	bytes  int64 // the size of the records and the output together
+	output int64 // the size of the output alone
 }
 
-const (
-	// minBuffered records stay in a blocked partition: the failing one, and one for a probe.
-	minBuffered = 2
-	// fetchTime is how long a commit waits for records that the source has announced.
-	fetchTime = 10 * time.Millisecond
-)
+// minBuffered records stay in a blocked partition: the failing one, and one for a probe.
+const minBuffered = 2
 
-func (s *Scheduler[R]) fetched(e Fetched[R]) {
-	s.fetching, s.canceling, s.more = false, false, e.More
-	if !e.More {
-		s.idleAt = s.idleUntilNow()
-	}
-	s.policy.receive(e)
-	if e.Failure == nil || s.now.Sub(s.fetchSince) > s.cfg.MaxBackoff {
-		s.fetchBackoff, s.fetchErr = throttle{}, nil
-	}
-	if e.Failure != nil {
-		f := *e.Failure
-		if s.fetchErr = f.Err; !f.Ends && !s.stopping {
-			f.Backoff = s.backOff(&s.fetchBackoff, firstBackoff, s.seq)
-		}
-		s.report(f)
-	}
+func (b *buffer) addInput(bytes int64) { b.bytes += bytes }
+
+func (b *buffer) addOutput(bytes int64) {
+	b.bytes += bytes
+	b.output += bytes
 }
 
+// takeBatch puts a batch's records into the buffer, except those that are committed already.
 func (s *Scheduler[R]) takeBatch(p *partition[R], b Batch[R]) {
 	for i := range b.Records {
 		r := &b.Records[i]
-		if p.isFinished(r) {
+		p.gaps.noteLeaderEpoch(r.Offset, r.LeaderEpoch)
+		if p.gaps.isFinished(r.Offset) {
 			continue
 		}
 		if s.cfg.FitsGaps != nil {
 			r = new(*r) // a gap would keep its whole batch in memory
 		}
-		if s.enqueue(p, r); b.Dropped {
+		s.enqueue(p, r)
+		if b.Dropped {
 			s.expire(r)
 		}
 	}
-	p.batches++
-	s.turns.update(p)
-}
-
-// idleUntilNow ends the wait for announced records, unless a call is running.
-func (s *Scheduler[R]) idleUntilNow() time.Time {
-	if len(s.running) > 0 {
-		return s.idleAt
-	}
-	return s.now
-}
-
-func (s *Scheduler[R]) regulateFetch() {
-	switch limit := s.policy.fetchLimit(); {
-	case !s.fetching && limit > 0:
-		s.startFetch(s.policy.planFetch(limit))
-	case s.fetching && !s.canceling && s.policy.cancelsFetch(limit):
-		s.canceling = true
-		s.emit(CancelFetch{})
-	}
-}
-
-func (s *Scheduler[R]) wantsNoRecords() bool { return s.paused || s.stopping || s.ending != nil }
-
-func (s *Scheduler[R]) mayFetch() bool {
-	return !s.wantsNoRecords() && !s.suspended && s.policy.room() > 0 && s.hasCome(s.fetchBackoff.until)
-}
-
-func (s *Scheduler[R]) startFetch(f Fetch) {
-	s.fetching, s.fetchSince, s.fetchSkips = true, s.now, f.Skip
-	s.emit(f)
-}
-
-// startDrainFetch fetches the records that a share group has locked already. It is not canceled.
-func (s *Scheduler[R]) startDrainFetch() {
-	s.startFetch(Fetch{Drain: true})
-	s.canceling = true
+	s.turns.noteBatch(p)
 }
 
 // hasFresh reports whether at least n records could run that have not failed.
 func (s *Scheduler[R]) hasFresh(n int) bool {
 	if s.cfg.Ordering == ByPartition {
-		for _, c := range s.running { // the records that wait for it are not listed
-			if last := len(c.records) - 1; last >= 0 && c.records[last].partition.failing == 0 {
-				n -= c.records[last].partition.queued
+		for _, c := range s.calls.running { // the records that wait for a running call are not listed
+			if len(c.records) == 0 {
+				continue
+			}
+			if p := c.records[len(c.records)-1].partition; p.failing == 0 {
+				n -= p.queued
 			}
 		}
 	}
@@ -107,23 +51,26 @@ func (s *Scheduler[R]) hasFresh(n int) bool {
 		if s.isSkipped(t.partition) {
 			continue
 		}
-		if n -= s.freshIn(t.partition); n <= 0 {
+		n -= t.partition.freshRecords(s.cfg.Ordering)
+		if n <= 0 {
 			break
 		}
 	}
 	return n <= 0
 }
 
-func (s *Scheduler[R]) freshIn(p *partition[R]) int {
-	if s.cfg.Ordering == ByPartition {
+// freshRecords returns how many records the next calls could take from p. ByPartition lists only a partition's first
+// record, but a call takes those behind it too.
+func (p *partition[R]) freshRecords(ordering Ordering) int {
+	if ordering == ByPartition {
 		return p.queued
 	}
 	return len(p.queues[fresh])
 }
 
+// holdOutput counts more output of a call toward the buffer, or less if bytes is negative.
 func (s *Scheduler[R]) holdOutput(c *Call[R], bytes int64) {
-	s.bytes += bytes
-	s.output += bytes
+	s.buffer.addOutput(bytes)
 	if s.cfg.Ordering == ByKey && len(c.records) > 0 {
 		p := c.records[0].partition
 		p.bytes += bytes
@@ -131,13 +78,20 @@ func (s *Scheduler[R]) holdOutput(c *Call[R], bytes int64) {
 	}
 }
 
+// holdsTooMuchOutput reports whether only p's oldest record may start.
+//
+// That is so once output takes half of MaxBytes, or that of partitions with a failing record a quarter. Partitions with
+// little output share another quarter. A share group waits for the next commit instead: see mayStartCall.
 func (s *Scheduler[R]) holdsTooMuchOutput(p *partition[R]) bool {
 	quarter := s.cfg.MaxBytes / 4
 	switch {
 	case s.cfg.Ordering != ByKey:
 		return false
-	case s.output > 2*quarter:
-		return s.output > 3*quarter || p.failing > 0 || p.output >= quarter/int64(len(s.partitions))
+	case s.buffer.output > 3*quarter:
+		return true
+	case s.buffer.output > 2*quarter:
+		return p.failing > 0 || p.output >= quarter/int64(len(s.partitions))
 	}
-	return p.failing > 0 && p.output > 0 && s.quota.blockedOutput > quarter
+	isFailingWithOutput := p.failing > 0 && p.output > 0
+	return isFailingWithOutput && s.quota.failingOutput > quarter
 }

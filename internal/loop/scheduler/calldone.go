@@ -1,7 +1,6 @@
 package scheduler
 
-import "errors"
-
+// callDone applies the result of a call. res may be nil if the call was canceled.
 func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 	if c.state == callFinished {
 		return // it was abandoned
@@ -13,84 +12,88 @@ func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 		return
 	}
 	c.state = callReturned
-	s.policy.measureCall(c, *res)
-	defer s.turns.charge(c, s.now, s.partitions)
+	s.policy.resizeFetches(c, *res)
+	defer s.turns.charge(c, s.clock.now, s.partitions)
 	switch {
 	case c.Probe:
 		s.probeDone(c, res)
-		return
 	case res.Undo:
 		if res.TooLarge {
 			c.records[0].bulk = needsTransaction
 		}
 		s.fail([]*Call[R]{c}, res)
-		return
+	default:
+		s.processCall(c, res)
 	}
-	others := s.keepProcessed(c, res)
+}
+
+// processCall applies a result whose output is kept. The call then waits for a commit or a trial, or holds the reserve.
+func (s *Scheduler[R]) processCall(c *Call[R], res *Result[R]) {
+	others := s.requeueUnprocessed(c, res)
 	if res.Failure != nil && s.isSuccessCertain() {
 		s.succeeded(c) // first, because successes before a failure are no evidence against it
 	}
 	s.applyMarks(others, res, c)
-	c.Notice, c.output = res.Notice, res.OutputBytes
+	c.Notice = res.Notice
+	c.output = res.OutputBytes
 	s.holdOutput(c, c.output)
 	if s.needsTrialForReserve(c) {
-		s.trials = append(s.trials, c)
+		s.probes.addTrial(c)
 		return
 	}
 	if s.isSuccessCertain() {
 		s.succeeded(c)
 	}
-	if s.markProcessed(c); s.cfg.HasTable {
+	s.markProcessed(c)
+	if s.cfg.HasTable {
 		s.emit(Keep[R]{Call: c})
 	}
 	if res.WritesTable {
 		s.spacing.add(c)
 	}
-	if !s.takeAsReserve(c) {
+	isHeldBack := s.takeAsReserve(c)
+	if !isHeldBack {
 		s.awaitCommit(c, res.CommitBy)
 	}
 }
 
+// callReturned frees what a call has occupied while it ran, whatever its result.
 func (s *Scheduler[R]) callReturned(c *Call[R]) {
-	s.running = without(s.running, c)
+	wasExclusive := s.calls.remove(c)
+	took := s.clock.now.Sub(c.Began)
 	if len(c.records) > 0 {
 		first := c.records[0]
-		if k := first.chain; k != nil {
-			k.noteCall(s.now.Sub(c.Began))
+		if first.chain != nil {
+			first.chain.endCall(took)
 		}
-		first.partition.running--
-		s.turns.update(first.partition)
+		s.turns.endCall(first.partition)
 	}
 	if c.wanted > 0 { // it gives back the room that it was granted
 		s.holdOutput(c, -c.output)
-		c.roomWait.end(s.now.Sub(c.Began))
+		c.roomWait.end(took)
 		c.output = 0
 		s.unpark()
 	}
-	if s.joining == c {
-		s.joining = nil
+	if wasExclusive {
+		s.unpark()
 	}
-	if n := len(s.exclusive); n > 0 {
-		if s.exclusive = without(s.exclusive, c); len(s.exclusive) < n {
-			s.unpark()
-		}
-	}
-	if s.hasLeft && !s.stopping {
-		s.hasLeft = false
+	if s.rebalance.hasLeftGroup && !s.shutdown.isActive {
+		s.rebalance.noteJoinedGroup()
 		s.emit(JoinGroup{})
 	}
-	if len(s.running) == 0 {
-		s.idleAt = s.now
-		if s.more {
-			s.idleAt = s.now.Add(fetchTime)
+	if len(s.calls.running) == 0 {
+		idleAt := s.clock.now
+		if s.fetch.hasMore {
+			idleAt = s.clock.now.Add(fetchTime)
 		}
+		s.pending.setIdleAt(idleAt)
 	}
 }
 
-// keepProcessed leaves the accepted and rejected records in a call. It requeues and returns the
-// others.
-func (s *Scheduler[R]) keepProcessed(c *Call[R], res *Result[R]) (others []*Record[R]) {
-	if res.Mark.Verdict == Accept && !res.Mark.Skipped && len(res.Marks) == 0 {
+// requeueUnprocessed leaves the accepted and rejected records in a call. It requeues and returns the others.
+func (s *Scheduler[R]) requeueUnprocessed(c *Call[R], res *Result[R]) (others []*Record[R]) {
+	acceptsAll := res.Mark.Verdict == Accept && !res.Mark.Skipped && len(res.Marks) == 0
+	if acceptsAll {
 		c.Accepted = c.Records
 		return nil
 	}
@@ -98,7 +101,8 @@ func (s *Scheduler[R]) keepProcessed(c *Call[R], res *Result[R]) (others []*Reco
 	for _, r := range c.records {
 		switch m := res.MarkOf(r.Value); m.Verdict {
 		case Accept:
-			c.Accepted, kept = append(c.Accepted, r.Value), append(kept, r)
+			c.Accepted = append(c.Accepted, r.Value)
+			kept = append(kept, r)
 			if m.Skipped {
 				if c.skipped == nil {
 					c.skipped = make(map[R]bool)
@@ -106,7 +110,8 @@ func (s *Scheduler[R]) keepProcessed(c *Call[R], res *Result[R]) (others []*Reco
 				c.skipped[r.Value] = true
 			}
 		case Reject:
-			c.Rejected, kept = append(c.Rejected, Rejection[R]{r.Value, m.Err}), append(kept, r)
+			c.Rejected = append(c.Rejected, Rejection[R]{r.Value, m.Err})
+			kept = append(kept, r)
 		default:
 			others = append(others, r)
 		}
@@ -121,13 +126,14 @@ func (s *Scheduler[R]) keepProcessed(c *Call[R], res *Result[R]) (others []*Reco
 	return others
 }
 
-// markProcessed lets the successors of a call's records run.
+// markProcessed marks a call and its records as processed, and lets their successors run.
 func (s *Scheduler[R]) markProcessed(c *Call[R]) {
 	c.state = callProcessed
 	for _, r := range c.records {
-		r.state, r.partition.hasResults = processed, true
+		r.state = processed
+		r.partition.gaps.noteResult()
 		if r.chain != nil {
-			r.chain.next = r.place + 1
+			r.chain.continueAt(r.place + 1)
 		}
 		if next := r.successor; next != nil {
 			next.waits = false
@@ -136,123 +142,31 @@ func (s *Scheduler[R]) markProcessed(c *Call[R]) {
 	}
 }
 
-// undo drops a call's result and requeues its records, along with those of the calls that had to
-// wait for it (rule 5).
-func (s *Scheduler[R]) undo(c *Call[R]) {
-	if c.state == callAhead {
-		defer s.undoAhead()
-	}
-	switch c.state {
-	case callCanceled, callFinished:
-		return
-	case callRunning:
-		c.state = callCanceled
-		if !c.Probe { // a probe is excluded already
-			s.exclude(c)
-		}
-		if s.joining == c {
-			s.joining = nil
-		}
-		s.emit(CancelCall[R]{Call: c})
-	default:
-		s.finish(c)
-		s.emit(Discard[R]{Call: c})
-	}
-	for _, r := range c.records {
-		if r.call == c {
-			s.requeue(r, c)
-		}
-	}
-	if !c.written {
-		return
-	}
-	s.mustAbort = true
-	for !s.cfg.AtLeastOnce && s.firstWritten() != nil {
-		s.undo(s.firstWritten())
-	}
-}
-
-// firstWritten returns a call that has output in the open transaction, unless that is being
-// committed.
-func (s *Scheduler[R]) firstWritten() *Call[R] {
-	for _, calls := range [][]*Call[R]{s.done, s.running} {
-		for _, c := range calls {
-			if c.written && c.state != callCanceled {
-				return c
-			}
-		}
-	}
-	return nil
-}
-
-// finish forgets a call that has returned.
+// finish forgets a call that has returned, once it is committed or undone.
 func (s *Scheduler[R]) finish(c *Call[R]) {
-	if c.state == callProcessed && len(s.done) > 0 {
-		s.done = without(s.done, c)
-		s.countPending()
+	if c.state == callProcessed && len(s.pending.calls) > 0 {
+		s.pending.remove(c)
 	}
-	s.trials = without(s.trials, c)
+	s.probes.removeTrial(c)
 	s.spacing.remove(c)
 	c.state = callFinished
 	s.holdOutput(c, -c.output)
 }
 
-var errUndone = errors.New("its call was not committed")
-
-// requeue takes a record out of call c.
-func (s *Scheduler[R]) requeue(r *Record[R], c *Call[R]) {
-	r.call, r.Untouched = nil, false
-	if r.cause == nil {
-		r.cause = &errUndone
-	}
-	if r.chain != nil && !r.waits {
-		r.chain.next = r.place
-	}
-	s.setState(r, queued)
-	s.list(r)
-	if next := r.successor; next != nil {
-		next.waits = true
-		s.unlist(next)
-		if next.call != nil && next.call != c && !next.call.Probe {
-			s.undo(next.call)
-		}
-	}
-}
-
-// fail undoes calls, and applies the result to their records.
-func (s *Scheduler[R]) fail(calls []*Call[R], res *Result[R]) {
-	var recs []*Record[R]
-	for _, c := range calls {
-		for _, r := range c.records {
-			if r.call == c {
-				recs = append(recs, r)
-			}
-		}
-	}
-	first := &Call[R]{Began: s.now, seq: s.nextSeq()}
-	if len(calls) > 0 {
-		first = calls[0]
-	}
-	for _, c := range calls {
-		s.undo(c)
-	}
-	res.Undo = true
-	s.applyMarks(recs, res, first)
-}
-
 // applyMarks applies a result to queued records, which were last in call c, and reports its failure.
 func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R]) {
 	var failed, rejected, postponed []*Record[R]
-	var cause *error
-	forOthers := 0
+	var cause *error // records with the same mark share it
+	forOtherGroups := 0
 	for _, r := range recs {
 		m := res.MarkOf(r.Value)
-		if m.Err != nil && (cause == nil || len(res.Marks) > 0) {
-			cause = new(m.Err)
-		}
 		if m.Err != nil {
+			if cause == nil || len(res.Marks) > 0 {
+				cause = new(m.Err)
+			}
 			r.cause = cause
 		}
+		isFailedDeadLetter := r.retry != nil && r.retry.isCondemned() && !res.Corrected
 		switch {
 		case m.Verdict == Remove:
 			s.remove(r)
@@ -262,10 +176,10 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 			failed = append(failed, r)
 		case m.Verdict == Postponed:
 			postponed = append(postponed, r)
-		case s.stopping && !res.Corrected && r.retry != nil && r.retry.notice != nil:
+		case isFailedDeadLetter && s.shutdown.isActive:
 			s.abandonDeadLetter(r)
 		case s.cfg.Retry == Postpone && s.cfg.isForOther(r.Value):
-			forOthers++
+			forOtherGroups++
 		}
 	}
 	if len(rejected) > 0 {
@@ -274,17 +188,18 @@ func (s *Scheduler[R]) applyMarks(recs []*Record[R], res *Result[R], c *Call[R])
 	if len(postponed) > 0 {
 		s.postpone(postponed, res)
 	}
-	switch f := res.Failure; {
+	switch {
 	case len(failed) > 0:
-		s.retry(failed, res.Undo && len(failed)+forOthers == len(recs), res, c)
-	case f != nil:
-		s.operationFailed(*f)
+		haveAllFailed := res.Undo && len(failed)+forOtherGroups == len(recs)
+		s.retry(failed, haveAllFailed, res, c)
+	case res.Failure != nil:
+		s.operationFailed(*res.Failure)
 	}
 	if res.Failure != nil && res.Failure.Ends {
-		for _, r := range recs { // the drain would call it again and again, to close its gap
+		for _, r := range recs { // the drain would call the record again and again, to close its gap
 			r.partition.drainUpTo = min(r.partition.drainUpTo, r.seq)
 		}
 	}
 	s.limitDrains(recs)
-	s.detachQueued(recs)
+	detachQueued(&s.cfg, recs)
 }

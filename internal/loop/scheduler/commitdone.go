@@ -2,10 +2,11 @@ package scheduler
 
 import "slices"
 
+// operationDone applies the result of the destination's operation.
 func (s *Scheduler[R]) operationDone(outcome Outcome, res *Result[R]) {
-	op, commit := s.operation, s.commit
-	s.operation, s.commit, s.stalled, s.stallReports = opNone, Commit[R]{}, false, 0
-	if s.isFlushed = false; outcome != Succeeded {
+	op, commit := s.destination.end()
+	s.writeAhead.setFlushed(false)
+	if outcome != Succeeded {
 		s.undoAhead() // rule 9
 	}
 	switch {
@@ -16,7 +17,7 @@ func (s *Scheduler[R]) operationDone(outcome Outcome, res *Result[R]) {
 		return
 	case op == opWrite:
 		s.writeFailed(res)
-	case op == opAbort:
+	case op == opAbort: // its calls were undone before
 	case commit.Trial:
 		s.trialDone(commit.Calls[0], outcome, res)
 	case outcome == Succeeded:
@@ -24,7 +25,8 @@ func (s *Scheduler[R]) operationDone(outcome Outcome, res *Result[R]) {
 	default:
 		s.commitFailed(commit, outcome, res)
 	}
-	s.open, s.mustAbort, s.quota.isApplied = false, false, false
+	s.destination.endTxn()
+	s.quota.invalidate()
 	s.tidy()
 	for _, p := range s.partitions {
 		p.lastCommitting = nil
@@ -33,14 +35,14 @@ func (s *Scheduler[R]) operationDone(outcome Outcome, res *Result[R]) {
 	s.unpark()
 }
 
+// committed advances the partitions' offsets, removes the commit's records, and reports its dead letters.
 func (s *Scheduler[R]) committed(commit Commit[R]) {
-	s.commitBackoff, s.commitErr = throttle{}, nil
-	if !commit.Refresh {
-		s.lastCommit = s.now
-	}
+	s.destination.noteCommitted(commit, s.clock.now)
 	for _, o := range commit.Offsets {
 		if p := s.byID[o.Partition]; p != nil {
-			p.committed, p.committedAt, p.finished = o.Position, s.now, o.Finished.Within(0, p.cutAt)
+			p.committed = o.Position
+			p.committedAt = s.clock.now
+			p.gaps.noteCommitted(o.Finished)
 		}
 	}
 	for _, c := range commit.Calls {
@@ -48,8 +50,8 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 		s.finish(c)
 		for _, r := range c.records {
 			if r.call == c {
-				s.committedBytes += int64(r.Size)
-				s.forgetFailures(r)
+				s.congestion.noteCommitted(int64(r.Size))
+				s.attempts.forget(r.id())
 				s.remove(r)
 			}
 		}
@@ -64,29 +66,30 @@ func (s *Scheduler[R]) committed(commit Commit[R]) {
 }
 
 func (s *Scheduler[R]) commitFailed(commit Commit[R], outcome Outcome, res *Result[R]) {
-	if s.failedWhileStopping = s.stopping; res.LetterRejected {
+	s.shutdown.noteFailedCommit()
+	if res.LetterRejected {
 		s.lettersRejected(commit.Calls, res)
 		return
 	}
-	s.policy.commitFailed(commit, outcome, *res)
+	s.policy.undoFailedCommit(commit, outcome, *res)
 }
 
 // writeFailed applies the result to the calls that were in the transaction. The call that tried to
 // join it is not at fault.
 func (s *Scheduler[R]) writeFailed(res *Result[R]) {
-	s.fail(slices.DeleteFunc(slices.Clone(s.done), func(c *Call[R]) bool { return !c.written }), res)
-	for s.firstWritten() != nil {
-		s.undo(s.firstWritten())
-	}
+	written := slices.DeleteFunc(slices.Clone(s.pending.calls), func(c *Call[R]) bool { return !c.written })
+	s.fail(written, res)
+	s.undoWritten()
 	s.undoAllIfEnding(res)
 }
 
-// undoAllIfEnding spares the application work that a broken destination cannot commit.
+// undoAllIfEnding undoes all calls if the failure of a transaction ends the loop. That saves the application work which a
+// broken destination cannot commit. Dead letters of a last delivery still get their attempt.
 func (s *Scheduler[R]) undoAllIfEnding(res *Result[R]) {
 	if res.Failure == nil || !res.Failure.Ends {
 		return
 	}
-	s.failedWhileStopping = true
+	s.shutdown.noteBrokenDestination()
 	s.tidy()
 	for _, p := range s.partitions {
 		for r := p.head; r != nil; r = r.next {
@@ -98,11 +101,11 @@ func (s *Scheduler[R]) undoAllIfEnding(res *Result[R]) {
 	}
 }
 
-// operationFailed backs off after a failure for which no record is at fault.
+// operationFailed reports a failure for which no record is at fault, and backs off.
 func (s *Scheduler[R]) operationFailed(f Failure) {
-	if !f.Ends && !s.stopping {
-		f.Backoff = s.backOff(&s.commitBackoff, firstBackoff, s.seq)
-		s.commitErr = f.Err
+	if !f.Ends && !s.shutdown.isActive {
+		f.Backoff = s.backOff(&s.destination.backoff, firstBackoff, s.clock.seq)
+		s.destination.noteError(f.Err)
 	}
 	s.report(f)
 }

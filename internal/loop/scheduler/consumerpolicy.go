@@ -9,18 +9,21 @@ import (
 // partitions are fetched, [arrivals] keeps what has come, and [quota] decides what enters the buffer.
 type consumerPolicy[R comparable] struct{ s *Scheduler[R] }
 
-func (cp consumerPolicy[R]) room() int64 {
+// freeBytes counts at most three quarters of MaxBytes for the blocked partitions, so that the others always have space.
+func (cp consumerPolicy[R]) freeBytes() int64 {
 	s := cp.s
-	return s.cfg.MaxBytes - s.bytes + max(0, s.quota.blockedBytes-s.cfg.MaxBytes/4*3)
+	blockedExcess := max(0, s.quota.blockedBytes-s.cfg.MaxBytes/4*3)
+	return s.cfg.MaxBytes - s.buffer.bytes + blockedExcess
 }
 
-// fetchLimit stays one call ahead, unless the member is rationing.
-func (cp consumerPolicy[R]) fetchLimit() int {
+// recordsToFetch stays one call ahead, unless the member is rationing.
+func (cp consumerPolicy[R]) recordsToFetch() int {
 	s := cp.s
 	if !s.mayFetch() {
 		return 0
 	}
-	if s.hasFresh(max(s.cfg.MaxRecords, s.cfg.Concurrency)) && !s.quota.isRationing() {
+	hasWork := s.hasFresh(max(s.cfg.MaxRecords, s.cfg.Concurrency))
+	if hasWork && !s.quota.isRationing() {
 		return 0
 	}
 	return s.cfg.MaxRecords
@@ -29,37 +32,39 @@ func (cp consumerPolicy[R]) fetchLimit() int {
 func (cp consumerPolicy[R]) planFetch(records int) Fetch {
 	s := cp.s
 	if !s.quota.isRationing() {
-		return Fetch{Records: records, Bytes: cp.room()}
+		return Fetch{Records: records, Bytes: cp.freeBytes()}
 	}
+	listsEnds := s.admission.takeNeedForEnds()
 	// A poll should not span several partitions' megabytes.
-	return Fetch{Records: records, Bytes: max(1, s.cfg.MaxBytes/256), ListsEnds: s.admission.mustListEnds()}
+	return Fetch{Records: records, Bytes: max(1, s.cfg.MaxBytes/256), ListsEnds: listsEnds}
 }
 
-func (cp consumerPolicy[R]) cancelsFetch(int) bool { return cp.s.wantsNoRecords() }
+func (cp consumerPolicy[R]) mustCancelFetch(int) bool { return cp.s.wantsNoRecords() }
 
-func (cp consumerPolicy[R]) receive(e Fetched[R]) {
+func (cp consumerPolicy[R]) placeFetched(e Fetched[R]) {
 	s := cp.s
 	if e.Turnover || !e.More {
-		s.staleChecks = 0
+		s.congestion.noteTurnover()
 	}
 	s.admission.noteFetch(e)
 	for _, end := range e.Ends {
 		if p := s.byID[end.Partition]; p != nil {
-			p.end = max(p.end, end.Position.Offset)
+			s.admission.noteLogEnd(p, end.Position.Offset)
 		}
 	}
 	for _, b := range e.Batches {
 		p := s.byID[b.Partition]
-		if p == nil || p.rewinds != b.Rewinds {
+		isOutdated := p == nil || p.admission.rewinds != b.Rewinds
+		if isOutdated {
 			continue
 		}
 		s.admission.noteBatch(p, b)
-		if len(p.arrivals) == 0 && !p.isAtQuota && !s.quota.isRationing() {
+		if p.exceedsQuota() || s.quota.isRationing() {
+			s.admission.measure(p, b)
+			s.arrivals.add(p, b)
+		} else {
 			cp.take(p, b)
-			continue
 		}
-		s.admission.measure(p, b)
-		s.arrivals.add(p, b)
 	}
 }
 
@@ -67,8 +72,9 @@ func (cp consumerPolicy[R]) receive(e Fetched[R]) {
 func (cp consumerPolicy[R]) take(p *partition[R], b Batch[R]) {
 	s := cp.s
 	s.noteTruncation(p, b)
-	if p.next = b.Next; p.committed.Offset < 0 {
-		s.commitAt = s.now
+	p.next = b.Next
+	if p.committed.Offset < 0 { // the group has no offset yet: see Assigned
+		s.pending.setCommitAt(s.clock.now)
 	}
 	s.takeBatch(p, b)
 	s.scheduleMarkers(p)
@@ -78,47 +84,55 @@ func (cp consumerPolicy[R]) take(p *partition[R], b Batch[R]) {
 // feed moves arrivals into the buffer, a batch of each partition in turn.
 func (cp consumerPolicy[R]) feed() {
 	s := cp.s
-	for s.arrivals.hasAny() && cp.fetchLimit() > 0 {
+	for s.arrivals.hasAny() && cp.recordsToFetch() > 0 {
 		hasMoved := false
 		s.arrivals.visit(func(p *partition[R]) {
-			if !p.isAtQuota && cp.room() > 0 {
-				hasMoved = true
-				cp.take(p, s.arrivals.take(p, min(cp.room(), s.quota.equalShare())))
+			if p.quota.isReached || cp.freeBytes() <= 0 {
+				return
 			}
+			batch := s.arrivals.take(p, min(cp.freeBytes(), s.quota.base()))
+			cp.take(p, batch)
+			hasMoved = true
 		})
 		if !hasMoved {
 			return
 		}
-		s.quota.apply()
+		s.applyQuotas()
 	}
 }
 
-func (cp consumerPolicy[R]) beforeCalls() {
-	cp.s.quota.apply()
+func (cp consumerPolicy[R]) supplyCalls() {
+	s := cp.s
+	s.applyQuotas()
 	cp.feed()
-	cp.s.admission.setGates()
+	s.admission.choosePartitions(s.partitions)
 }
 
-// afterCalls feeds again, because the calls may have used up the records that kept feed from taking more.
-func (cp consumerPolicy[R]) afterCalls() {
+// resupplyCalls feeds again, because the calls may have used up the records that kept feed from taking more.
+func (cp consumerPolicy[R]) resupplyCalls() {
 	s := cp.s
-	for before := int64(-1); s.arrivals.hasAny() && s.arrivals.bytes != before; {
-		before = s.arrivals.bytes
-		if cp.feed(); s.arrivals.bytes != before {
+	for s.arrivals.hasAny() {
+		before := s.arrivals.bytes
+		cp.feed()
+		if s.arrivals.bytes != before {
 			s.startCalls()
-			s.admission.setGates()
+			s.admission.choosePartitions(s.partitions)
+		}
+		if s.arrivals.bytes == before {
+			return
 		}
 	}
 }
 
-func (cp consumerPolicy[R]) congestionChecked() {
-	cp.s.admission.review()
-	cp.s.quota.review()
+func (cp consumerPolicy[R]) redivideBuffer() {
+	s := cp.s
+	s.admission.forgetDroppedBytes(s.fetch.age(s.clock.now))
+	s.quota.watchCongested(s.partitions)
 }
 
-func (cp consumerPolicy[R]) recordFailed(p *partition[R]) { cp.s.quota.watch(p) }
+func (cp consumerPolicy[R]) limitFailingPartition(p *partition[R]) { cp.s.quota.watch(p) }
 
-func (consumerPolicy[R]) emptied(*partition[R]) {}
+func (consumerPolicy[R]) keepsEmptyPartitions() bool { return true }
 
 // maxOverlap is how old a commit may be when a serial call starts. One that takes longer is in trouble,
 // and would probably undo the call.
@@ -127,35 +141,41 @@ const maxOverlap = 500 * time.Millisecond
 // mayStartCall lets a serial call get one transaction ahead, unless a participant expects one transaction at a time.
 func (cp consumerPolicy[R]) mayStartCall() bool {
 	s := cp.s
-	if !s.cfg.isSerial() || s.operation == opNone {
+	if !s.cfg.isSerial() || s.destination.operation == opNone {
 		return true
 	}
-	isPlainCommit := s.operation == opCommit && s.commit.tag() == nil && !s.hasJoined
-	return isPlainCommit && !s.isAhead && s.now.Sub(s.operationSince) < maxOverlap
+	isPlainCommit := s.destination.operation == opCommit && s.destination.commit.tag() == nil && !s.calls.hasJoined
+	isRecent := s.clock.now.Sub(s.destination.startedAt) < maxOverlap
+	return isPlainCommit && isRecent && !s.writeAhead.isOpen
 }
 
-func (cp consumerPolicy[R]) endsCall(first, next *partition[R], work time.Duration) (ends, isShort bool) {
-	isShort = cp.s.turns.leavesOutBacklog(first, next, work, cp.s.now)
+func (cp consumerPolicy[R]) endsCallBefore(first, next *partition[R], work time.Duration) (ends, isShort bool) {
+	isShort = cp.s.turns.leavesOutBacklog(first, next, work, cp.s.clock.now)
 	return isShort, isShort
 }
 
-func (consumerPolicy[R]) measureCall(*Call[R], Result[R]) {}
+func (consumerPolicy[R]) resizeFetches(*Call[R], Result[R]) {}
 
-// expelStuckCalls lets a rebalance continue without them. A member that can then run or commit nothing leaves, so that
-// another can take its partitions.
+// expelStuckCalls lets a rebalance continue without the stuck calls. A member that can then run or commit nothing leaves,
+// so that another can take its partitions.
 func (cp consumerPolicy[R]) expelStuckCalls() {
-	s, expelled := cp.s, 0
-	for _, c := range s.running {
+	s := cp.s
+	expelled := 0
+	for _, c := range s.calls.running {
 		if !c.overdue {
 			break
 		}
-		if c.expelled = c.expelled || s.isStuck(c) && c.sawRebalance; c.expelled {
+		if !c.expelled && s.isStuck(c) && c.sawRebalance {
+			c.expelled = true
+		}
+		if c.expelled {
 			expelled++
 		}
 	}
-	holdsTransaction := s.alone != nil && s.alone.expelled && s.alone.written && s.alone.state < callReturned
-	if (expelled == s.cfg.Concurrency || holdsTransaction) && !s.hasLeft {
-		s.hasLeft = true
+	cannotCall := expelled == s.cfg.Concurrency
+	cannotCommit := s.outputRoom.alone != nil && s.outputRoom.alone.expelled && s.outputRoom.alone.isWritingTxn()
+	if (cannotCall || cannotCommit) && !s.rebalance.hasLeftGroup {
+		s.rebalance.noteLeftGroup()
 		s.dropAll(slices.Clone(s.partitions))
 		s.emit(LeaveGroup{})
 	}
@@ -167,32 +187,33 @@ func (cp consumerPolicy[R]) chooseProbe(failing *Record[R]) *Record[R] {
 
 func (consumerPolicy[R]) needsReserve() bool { return false }
 
-func (cp consumerPolicy[R]) mayGetAgain(id PartitionID, _ time.Time) bool {
+func (cp consumerPolicy[R]) mayGetRecordAgain(id PartitionID, _ time.Time) bool {
 	return cp.s.byID[id] != nil
 }
 
-func (cp consumerPolicy[R]) prepareOperation() {
-	if s := cp.s; s.operation != opNone {
+func (cp consumerPolicy[R]) scheduleTransactions() {
+	s := cp.s
+	if s.destination.operation != opNone {
 		s.startWriteAhead()
 	} else {
 		s.scheduleRefresh()
 	}
 }
 
-func (cp consumerPolicy[R]) commitOf(calls []*Call[R]) Commit[R] {
+func (cp consumerPolicy[R]) buildCommit(calls []*Call[R]) Commit[R] {
 	c := Commit[R]{Calls: calls}
 	for _, call := range calls {
 		for _, r := range call.records {
 			r.partition.lastInTxn = r
 		}
 	}
-	if len(calls) > 0 || !cp.s.failedWhileStopping {
-		c.Offsets, c.Refresh = cp.s.offsets()
+	if len(calls) > 0 || !cp.s.shutdown.hasFailedTxn {
+		c.Offsets, c.Refresh = cp.s.takeOffsets()
 	}
 	return c
 }
 
-func (cp consumerPolicy[R]) commitFailed(commit Commit[R], outcome Outcome, res Result[R]) {
+func (cp consumerPolicy[R]) undoFailedCommit(commit Commit[R], outcome Outcome, res Result[R]) {
 	s := cp.s
 	s.fail(commit.Calls, &res)
 	s.undoAllIfEnding(&res)
@@ -200,12 +221,12 @@ func (cp consumerPolicy[R]) commitFailed(commit Commit[R], outcome Outcome, res 
 		return
 	}
 	s.dropAll(slices.Clone(s.partitions)) // rule 6
-	if !s.stopping && !s.hasLeft {
+	if !s.shutdown.isActive && !s.rebalance.hasLeftGroup {
 		s.emit(LeaveGroup{})
 		s.emit(JoinGroup{})
 	}
 }
 
-func (cp consumerPolicy[R]) beginStop() { cp.s.refreshing = true }
+func (consumerPolicy[R]) refreshesOffsetsAtStop() bool { return true }
 
-func (consumerPolicy[R]) releaseAll() bool { return true }
+func (consumerPolicy[R]) releaseBeforeExit() bool { return true }

@@ -3,7 +3,6 @@ package scheduler
 import (
 	"cmp"
 	"slices"
-	"time"
 )
 
 // Delivery says how close a share group's record is to the delivery limit.
@@ -31,13 +30,13 @@ const (
 // restart costs them nothing. Earlier deliveries are not kept, because a failing record would then always
 // block the member.
 type deliveries[R comparable] struct {
-	size      fetchSize
-	nearLimit []redelivery[R] // have not run yet; in the order of their calls
-	solo      *Call[R]
-	kept      map[*Record[R]]Delivery // with KeepsNearLimit
-	sawEarly  bool                    // none of the last fetched records was near the limit
+	nearLimit []redelivery[R]         // the records that wait for their solo calls, in the order of those calls
+	solo      *Call[R]                // the solo call that is running or waits for its commit; nil if there is none
+	kept      map[*Record[R]]Delivery // with KeepsNearLimit, the records that are retried even without their locks
+	sawEarly  bool                    // records have been fetched, and none of the last ones was near the limit
 }
 
+// redelivery is a record near the delivery limit.
 type redelivery[R comparable] struct {
 	record   *Record[R]
 	delivery Delivery
@@ -55,17 +54,21 @@ func (a redelivery[R]) compare(b redelivery[R]) int {
 	return cmp.Or(cmp.Compare(b.delivery, a.delivery), order)
 }
 
-// noteDeliveries follows a fetch whose records have been queued.
-func (s *Scheduler[R]) noteDeliveries(batches []Batch[R]) {
-	d, before := &s.deliveries, len(s.deliveries.nearLimit)
+// noteBatches lines up the fetched records that are near the limit for solo calls. keeps is [Config.KeepsNearLimit].
+func (d *deliveries[R]) noteBatches(batches []Batch[R], keeps bool) {
+	before := len(d.nearLimit)
 	for _, b := range batches {
 		if b.Delivery == Early {
-			d.sawEarly = d.sawEarly || !b.Dropped
+			if !b.Dropped {
+				d.sawEarly = true
+			}
 			continue
 		}
 		for i := range b.Records {
 			d.nearLimit = append(d.nearLimit, redelivery[R]{&b.Records[i], b.Delivery})
-			s.keep(&b.Records[i], b.Delivery)
+			if keeps {
+				d.keep(&b.Records[i], b.Delivery)
+			}
 		}
 	}
 	if len(d.nearLimit) > before {
@@ -74,33 +77,49 @@ func (s *Scheduler[R]) noteDeliveries(batches []Batch[R]) {
 	}
 }
 
-func (s *Scheduler[R]) keep(r *Record[R], delivery Delivery) {
-	if !s.cfg.KeepsNearLimit {
-		return
+func (d *deliveries[R]) keep(r *Record[R], delivery Delivery) {
+	if d.kept == nil {
+		d.kept = make(map[*Record[R]]Delivery)
 	}
-	if s.deliveries.kept == nil {
-		s.deliveries.kept = make(map[*Record[R]]Delivery)
-	}
-	s.deliveries.kept[r] = delivery
+	d.kept[r] = delivery
 }
 
-func (s *Scheduler[R]) isKept(r *Record[R]) bool {
-	_, ok := s.deliveries.kept[r]
-	return ok && !s.stopping
-}
+// forget stops keeping a record that is removed.
+func (d *deliveries[R]) forget(r *Record[R]) { delete(d.kept, r) }
 
-// stopKeeping follows a failed commit. Unless the application caused the failure, it may be for lack
-// of a lock, and then every retry would fail too. So would the commits of the other kept records, so those
+// stopKeeping stops keeping the records of a commit that has failed, unless the application caused the failure. The cause
+// may be the lack of a lock, and then every retry would fail too. So would the commits of the other kept records, so those
 // that have a delivery left are fetched again.
-func (s *Scheduler[R]) stopKeeping(calls []*Call[R], res *Result[R]) {
-	if res.Mark.Verdict == Retry || len(res.Marks) > 0 {
+func (d *deliveries[R]) stopKeeping(calls []*Call[R], res *Result[R]) {
+	isApplicationsFailure := res.Mark.Verdict == Retry || len(res.Marks) > 0
+	if isApplicationsFailure {
 		return
 	}
-	for r, delivery := range s.deliveries.kept {
+	for r, delivery := range d.kept {
 		if delivery == NextToLast || slices.Contains(calls, r.call) {
-			delete(s.deliveries.kept, r)
+			delete(d.kept, r)
 		}
 	}
+}
+
+// beginSolo makes c the solo call. Its record no longer waits for one.
+func (d *deliveries[R]) beginSolo(c *Call[R]) {
+	d.nearLimit = slices.DeleteFunc(d.nearLimit, func(n redelivery[R]) bool { return n.record == c.records[0] })
+	d.solo = c
+}
+
+// tidy forgets removed records, and the solo call once no commit of it is to be waited for. reserveCall may be nil.
+func (d *deliveries[R]) tidy(reserveCall *Call[R]) {
+	if c := d.solo; c != nil && (c.state == callFinished || c.expelled || c == reserveCall) {
+		d.solo = nil
+	}
+	d.nearLimit = slices.DeleteFunc(d.nearLimit, func(n redelivery[R]) bool { return n.record.state == removed })
+}
+
+// isKept reports whether r stays in the buffer even if its lock is lost.
+func (s *Scheduler[R]) isKept(r *Record[R]) bool {
+	_, ok := s.deliveries.kept[r]
+	return ok && !s.shutdown.isActive
 }
 
 // nextSolo returns the record that must run next, if any. A partition that backs off holds up no other.
@@ -113,17 +132,14 @@ func (s *Scheduler[R]) nextSolo() *Record[R] {
 	return nil
 }
 
+// hasSolo reports whether a solo call is in progress, or a record is ready for one.
 func (s *Scheduler[R]) hasSolo() bool { return s.deliveries.solo != nil || s.nextSolo() != nil }
 
 // regulateSolo ends a solo call's turn, and hurries the commits before and after it.
 func (s *Scheduler[R]) regulateSolo() {
-	d := &s.deliveries
-	if c := d.solo; c != nil && (c.state == callFinished || c.expelled || s.reserve != nil && s.reserve.call == c) {
-		d.solo = nil
-	}
-	d.nearLimit = slices.DeleteFunc(d.nearLimit, func(n redelivery[R]) bool { return n.record.state == removed })
-	if len(s.done) > 0 && s.hasSolo() {
-		s.commitAt = s.now
+	s.deliveries.tidy(s.reserve.call())
+	if len(s.pending.calls) > 0 && s.hasSolo() {
+		s.pending.setCommitAt(s.clock.now)
 	}
 }
 
@@ -132,69 +148,22 @@ func (s *Scheduler[R]) waitsForSolo() bool {
 	if s.deliveries.solo != nil {
 		return true
 	}
-	return s.nextSolo() != nil &&
-		(len(s.done) > 0 || s.operation != opNone || slices.ContainsFunc(s.running, func(c *Call[R]) bool { return !c.expelled }))
+	if s.nextSolo() == nil {
+		return false
+	}
+	awaitsCommit := len(s.pending.calls) > 0 || s.destination.operation != opNone
+	awaitsCall := slices.ContainsFunc(s.calls.running, func(c *Call[R]) bool { return !c.expelled })
+	return awaitsCommit || awaitsCall
 }
 
-// startSolo reports whether it has started a call.
+// startSolo starts a solo call if a record is ready for one, and reports whether it has.
 func (s *Scheduler[R]) startSolo() bool {
-	d, r := &s.deliveries, s.nextSolo()
+	r := s.nextSolo()
 	if r == nil {
 		return false
 	}
-	d.nearLimit = slices.DeleteFunc(d.nearLimit, func(n redelivery[R]) bool { return n.record == r })
-	d.solo = s.newCall(s.appendRun(nil, r, 1))
-	s.run(d.solo)
+	c := s.newCall(s.appendRun(nil, r, 1))
+	s.deliveries.beginSolo(c)
+	s.run(c)
 	return true
-}
-
-// limitLocks lowers a share group's fetch to what the member can run soon.
-func (s *Scheduler[R]) limitLocks(f Fetch) Fetch {
-	n := max(cmp.Or(s.deliveries.size.records, firstFetch), s.cfg.Concurrency)
-	if s.isIsolating && s.newlyFailing > 0 {
-		n = min(n, firstFetch) // it may be an outage, which would lock a full fetch in every partition
-	}
-	if n < s.cfg.MaxRecords && s.extraFetch.from == nil {
-		f.Records, f.Locks = min(f.Records, n), n
-	}
-	f.OneFirst = !s.deliveries.sawEarly
-	return f
-}
-
-func countRequeued[R comparable](res *Result[R]) (n int) {
-	for _, m := range res.Marks {
-		if m.Verdict == Requeue {
-			n++
-		}
-	}
-	return n
-}
-
-func hasAccepted[R comparable](c *Call[R], res *Result[R]) bool {
-	return !res.Undo && slices.ContainsFunc(c.Records, func(r R) bool { return res.MarkOf(r).Verdict == Accept })
-}
-
-// sizeFetches sizes the next fetches by a call that has returned.
-func (s *Scheduler[R]) sizeFetches(c *Call[R], res *Result[R]) {
-	if c.Probe || res.Mark.Skipped || res.isOnlyPostponement() {
-		return
-	}
-	size, t := &s.deliveries.size, timing{len(c.Records), max(time.Microsecond, s.now.Sub(c.Began))}
-	size.records = cmp.Or(size.records, firstFetch)
-	switch {
-	case res.Failure != nil && !hasAccepted(c, res):
-		// An outage's quick failures must not look like a fast handler.
-		if !s.cfg.isSerial() && (timing{s.cfg.Concurrency, t.took}).fitting() < size.records {
-			size.afterConcurrent(t.took, s.cfg.Concurrency)
-		}
-	case !s.cfg.isSerial():
-		size.afterConcurrent(t.took, s.cfg.Concurrency)
-	case res.Failure == nil && !res.Undo:
-		size.afterBatch(t, countRequeued(res))
-	case t.took < fetchedWork:
-		// It may have failed at its second record, which says nothing about the rate. But without any
-		// growth, each few failing records would delay those behind them by another backoff.
-		size.records = max(size.records, 2*t.records)
-	}
-	size.records = min(size.records, s.cfg.MaxRecords)
 }

@@ -8,19 +8,18 @@ package scheduler
 //
 // It does so at most once per MaxBackoff. Otherwise each record that recovers would repeat the calls of all poison records.
 func (s *Scheduler[R]) retryEarly() {
-	if s.now.Sub(s.retriedEarlyAt) < s.cfg.MaxBackoff {
+	if s.clock.now.Sub(s.retries.retriedEarlyAt) < s.cfg.MaxBackoff {
 		return
 	}
-	s.retriedEarlyAt = s.now
-	for _, g := range s.groups {
-		isInBackoff := g.live > 0 && g.isAlone() && g.due.After(s.now)
-		hasRetryAfter := g.notBefore.After(s.now)
-		if !isInBackoff || hasRetryAfter || !g.isSearched() {
+	s.retries.noteEarlyRetry(s.clock.now)
+	for _, g := range s.retries.all {
+		isInBackoff := g.live > 0 && g.history.hasFailedAlone() && g.due.After(s.clock.now)
+		if !isInBackoff || g.hasRetryAfter(s.clock.now) || !g.isSearched() {
 			continue
 		}
 		r := g.records[0] // a record that has failed alone has a retry of its own
-		s.unlist(r)
-		g.due = s.now
+		s.unlist(r)       // due orders its queue
+		g.due = s.clock.now
 		s.list(r)
 	}
 }

@@ -1,9 +1,6 @@
 package scheduler
 
-import (
-	"slices"
-	"time"
-)
+import "time"
 
 // evidence tells a poison record from an outage. While the application's database is down, nearly every
 // record fails, so a fixed number of attempts would dead-letter the whole input. A record that fails
@@ -38,61 +35,173 @@ import (
 // If no other record runs that could succeed, probe.go tries one, or spares.go for a sink. The limits that remain are in
 // docs/reference/txnloop-failures.md.
 type evidence struct {
-	active  time.Duration // the time in which the loop was not paused
+	active  time.Duration // the time in which the loop was not paused, suspended or stalled
 	idle    time.Duration // the part of active in which a call could have started
 	healthy time.Duration // the part of active in which no outage was possible
 
-	activeAtSuccess time.Duration // of the last call that was no probe
+	activeAtSuccess time.Duration // what active was when a call that was no probe last succeeded
 
-	lastSuccess uint64 // seq at which the latest successful call began
-	unexplained uint64 // seq of the last failure since then that may mean an outage; 0 if none
+	lastSuccess uint64 // the seq at which the latest successful call began
+	unexplained uint64 // the seq of the last failure since that success that may mean an outage; 0 if there is none
 	widespread  bool   // such failures came from more than one search
-	resets      int    // how often a record that had succeeded has failed as a probe
+	restarts    int    // how often restartClocks was called
 	tokens      tokens
 }
 
-// history is the evidence about the records of a retry.
+// history is the [evidence] about the records of a retry.
 type history struct {
-	firstFailure, lastFailure uint64 // seqs
-	firstAlone                uint64 // seq of the first failure of a single record
-	tokensBefore              uint64 // tokens issued before the first failure
+	firstFailure uint64 // the seq of their first failure
+	lastFailure  uint64 // the seq of their last failure
+	firstAlone   uint64 // the seq of the first failure of a single record; 0 if there was none
+	tokensBefore uint64 // how many tokens were issued before the first failure
 
-	tries     int           // failures alone, since the clock started if it has
-	backoff   time.Duration // after the last of them
+	tries     int           // how often the record has failed alone; the count begins again when its clock starts
+	backoff   time.Duration // its own backoff after the last of those failures
 	failedFor time.Duration // decides when to probe; unlike clock, it includes waits beside a free call
 
-	inherited     time.Duration // of its key's clock
-	clockStarted  bool
-	clock         time.Duration
-	clockWithLine time.Duration // clock, and the waits behind other retries
-	line          lineWait      // since the last failure alone
+	inherited     time.Duration // how much of its key's clock the record inherits: see [deadKeys]
+	clockStarted  bool          // another record has succeeded since its first failure
+	clock         time.Duration // the time of its calls and own backoffs since then, while no outage was possible
+	clockWithLine time.Duration // clock, plus its waits behind other retries
+	line          lineWait      // its wait since the last failure alone
 
-	// The evidence at the last failure alone.
+	// These are the evidence's fields of the same names, as of the last failure alone.
 	active, idle, healthy time.Duration
-	resets                int
-	wasRetriable          bool
+	restarts              int
 
-	wasPostponed bool // since the last failure alone
+	wasRetriable bool // the last failure alone had [Result.Retriable]
+	wasPostponed bool // the record has been postponed since that failure
 }
 
-func (h *history) isAlone() bool { return h.firstAlone != 0 }
+// hasFailedAlone reports whether the retry is that of one record, which has failed without others or as the culprit.
+func (h *history) hasFailedAlone() bool { return h.firstAlone != 0 }
 
-// roomWait is how long a call has waited for room for its output, which its record's clock leaves out. Its
-// methods take the age of the call.
-type roomWait struct {
-	total, from time.Duration
-	isWaiting   bool
+// hasFailedFor reports whether the record's clock has reached d, with enough failures on the way.
+func (h *history) hasFailedFor(d time.Duration) bool {
+	byOwnTime := h.tries >= minTries && h.clock >= d
+	byTimeInLine := h.tries >= minTriesInLine && h.clockWithLine >= d
+	return byOwnTime || byTimeInLine
 }
 
-func (w *roomWait) begin(age time.Duration) {
-	w.end(age)
-	w.from, w.isWaiting = age, true
-}
+func (h *history) inherit(clock time.Duration) { h.inherited = clock }
 
-func (w *roomWait) end(age time.Duration) {
-	if w.isWaiting {
-		w.total, w.isWaiting = w.total+age-w.from, false
+func (h *history) noteBackoff(backoff time.Duration) { h.backoff = backoff }
+
+func (h *history) notePostponed() { h.wasPostponed = true }
+
+const (
+	// minTries is how often a record must fail once its clock has started, however short RetryFor is.
+	minTries = 2
+	// minInheritedTries replaces minTries for a record that relies on an inherited clock.
+	minInheritedTries = 4
+)
+
+// advance counts time in which the loop was active.
+func (e *evidence) advance(elapsed time.Duration, couldStartCall bool) {
+	e.active += elapsed
+	if couldStartCall {
+		e.idle += elapsed
 	}
+	if !e.isOutagePossible() {
+		e.healthy += elapsed
+	}
+}
+
+func (e *evidence) isOutagePossible() bool { return e.unexplained != 0 }
+
+// sinceSuccess returns the active time since a call that was no probe last succeeded.
+func (e *evidence) sinceSuccess() time.Duration { return e.active - e.activeAtSuccess }
+
+// noteSuccess records the success of a call that began at a seq. It rules out an outage until the next failure.
+func (e *evidence) noteSuccess(began uint64) {
+	e.lastSuccess = max(e.lastSuccess, began)
+	e.unexplained = 0
+	e.widespread = false
+}
+
+// noteOrdinarySuccess is noteSuccess for a call that was no probe.
+func (e *evidence) noteOrdinarySuccess(began uint64) {
+	e.noteSuccess(began)
+	e.activeAtSuccess = e.active
+}
+
+// restartClocks sets each record's clock back to zero at its next failure. It is for an outage that began at some unknown
+// time, and so may have been counted against the records.
+func (e *evidence) restartClocks() { e.restarts++ }
+
+// noteFailure records a failure of h's records at a seq. It makes an outage possible, unless the record has failed alone
+// before the last success too.
+func (e *evidence) noteFailure(h *history, seq uint64) {
+	if h.firstFailure == 0 {
+		h.firstFailure = seq
+		h.tokensBefore = e.tokens.issued
+	}
+	isExplained := h.hasFailedAlone() && e.lastSuccess > h.firstAlone
+	if !isExplained {
+		haveOthersFailed := e.isOutagePossible() && e.unexplained != h.lastFailure
+		if haveOthersFailed {
+			e.widespread = true
+		}
+		e.unexplained = seq
+	}
+	h.lastFailure = seq
+}
+
+// noteProbeFailure records the failure of a probe or a spare, which always makes an outage possible.
+func (e *evidence) noteProbeFailure(seq uint64) { e.noteFailure(new(history), seq) }
+
+// noteFailureAlone updates the clock of a record that has just failed alone in a call of the given duration.
+// It reports whether other records succeed.
+func (e *evidence) noteFailureAlone(h *history, call time.Duration, retriable bool) (isHealthy bool) {
+	isOnlyFailure := e.unexplained == h.lastFailure && !e.widespread
+	hasOtherSucceeded := e.lastSuccess > h.firstFailure
+	isHealthy = hasOtherSucceeded && (!e.isOutagePossible() || isOnlyFailure)
+	if !h.hasFailedAlone() {
+		h.firstAlone = h.lastFailure
+	} else if !retriable && !h.wasRetriable {
+		e.addTime(h, call, isOnlyFailure)
+	}
+	if h.restarts != e.restarts {
+		h.clockStarted = false
+		h.clock = 0
+		h.clockWithLine = 0
+	}
+	if isHealthy && !h.clockStarted {
+		h.clockStarted = true
+		h.tries = 0
+	}
+	h.tries++
+	h.wasRetriable = retriable
+	h.wasPostponed = false
+	h.line = lineWait{}
+	h.active = e.active
+	h.idle = e.idle
+	h.healthy = e.healthy
+	h.restarts = e.restarts
+	return isHealthy
+}
+
+// addTime adds the time between a record's last two failures to its clocks. isOnlyFailure means that nothing but the
+// record's own failures suggests an outage.
+func (e *evidence) addTime(h *history, call time.Duration, isOnlyFailure bool) {
+	elapsed := e.active - h.active
+	tried := min(elapsed, h.backoff+call)
+	besideFreeCall := e.idle - h.idle
+	inLine := h.line.total
+	if h.wasPostponed {
+		besideFreeCall = 0
+		inLine = 0
+	}
+	h.failedFor += min(elapsed, max(tried+besideFreeCall, inLine+call))
+	if !h.clockStarted {
+		return
+	}
+	withoutOutage := elapsed
+	if !isOnlyFailure {
+		withoutOutage = e.healthy - h.healthy
+	}
+	h.clock += min(tried, withoutOutage)
+	h.clockWithLine += min(max(tried, inLine+call), withoutOutage)
 }
 
 // need is what is missing before a record can be dead-lettered.
@@ -100,90 +209,22 @@ type need uint8
 
 const (
 	needNothing need = iota
-	needTime
-	needSuccess // of any other record
-	needToken   // the success of a distinct record
+	needTime         // the record must fail for longer
+	needSuccess      // any other record must succeed
+	needToken        // a record must succeed whose success has justified no dead letter yet
 )
 
-func (s *Scheduler[R]) advanceClocks(now time.Time) {
-	if elapsed := now.Sub(s.now); !s.now.IsZero() && !s.paused && !s.suspended && !s.stalled {
-		s.active += elapsed
-		if len(s.running) < s.cfg.Concurrency {
-			s.idle += elapsed
-		}
-		if s.unexplained == 0 {
-			s.healthy += elapsed
-		}
-	}
-	s.now = now
-}
-
-func (e *evidence) noteSuccess(began uint64) {
-	e.lastSuccess, e.unexplained, e.widespread = max(e.lastSuccess, began), 0, false
-}
-
-func (s *Scheduler[R]) noteFailure(h *history) {
-	seq := s.nextSeq()
-	if h.firstFailure == 0 {
-		h.firstFailure, h.tokensBefore = seq, s.tokens.issued
-	}
-	if isExplained := h.isAlone() && s.lastSuccess > h.firstAlone; !isExplained {
-		s.widespread = s.widespread || s.unexplained != 0 && s.unexplained != h.lastFailure
-		s.unexplained = seq
-	}
-	h.lastFailure = seq
-}
-
-// noteFailureAlone updates the clock of a record that has just failed alone in a call of the given duration.
-// It reports whether other records succeed.
-func (s *Scheduler[R]) noteFailureAlone(h *history, call time.Duration, retriable bool) (isHealthy bool) {
-	isOnlyFailure := s.unexplained == h.lastFailure && !s.widespread
-	isHealthy = s.lastSuccess > h.firstFailure && (s.unexplained == 0 || isOnlyFailure)
-	if !h.isAlone() {
-		h.firstAlone = h.lastFailure
-	} else if !retriable && !h.wasRetriable {
-		s.addTime(h, call, isOnlyFailure)
-	}
-	if h.resets != s.resets {
-		h.clockStarted, h.clock, h.clockWithLine = false, 0, 0
-	}
-	if isHealthy && !h.clockStarted {
-		h.clockStarted, h.tries = true, 0
-	}
-	h.tries++
-	h.wasRetriable, h.wasPostponed, h.line = retriable, false, lineWait{}
-	h.active, h.idle, h.healthy, h.resets = s.active, s.idle, s.healthy, s.resets
-	return isHealthy
-}
-
-// addTime counts the time between a record's last two failures.
-func (s *Scheduler[R]) addTime(h *history, call time.Duration, isOnlyFailure bool) {
-	elapsed := s.active - h.active
-	tried, waited, inLine := min(elapsed, h.backoff+call), s.idle-h.idle, h.line.total
-	if h.wasPostponed {
-		waited, inLine = 0, 0
-	}
-	h.failedFor += min(elapsed, max(tried+waited, inLine+call))
-	if !h.clockStarted {
-		return
-	}
-	withoutOutage := elapsed
-	if !isOnlyFailure {
-		withoutOutage = s.healthy - h.healthy
-	}
-	h.clock += min(tried, withoutOutage)
-	h.clockWithLine += min(max(tried, inLine+call), withoutOutage)
-}
-
-// weigh returns what is missing before a record that has just failed alone can be dead-lettered. previous is the
-// seq of its failure before that.
-func (s *Scheduler[R]) weigh(r *Record[R], h *history, previous uint64, isHealthy bool) need {
-	_, hasToken := s.tokens.firstAfter(h.tokensBefore)
+// missingEvidence returns what is missing before a record that has just failed alone can be dead-lettered. previousFailure
+// is the seq of its failure before that.
+func (s *Scheduler[R]) missingEvidence(r *Record[R], h *history, previousFailure uint64, isHealthy bool) need {
+	isTooEarly := h.failedFor+h.inherited < s.cfg.RetryFor
+	_, hasToken := s.evidence.tokens.firstAfter(h.tokensBefore)
 	hasOwnTime := h.hasFailedFor(s.cfg.RetryFor)
 	hasInheritedTime := h.tries >= minInheritedTries && h.hasFailedFor(s.cfg.RetryFor-h.inherited)
-	hasRecentSuccess := s.lastSuccess >= previous
+	hasRecentSuccess := s.evidence.lastSuccess >= previousFailure
+	hasSuccessSinceAlone := s.evidence.lastSuccess > h.firstAlone
 	switch {
-	case h.wasRetriable || h.failedFor+h.inherited < s.cfg.RetryFor:
+	case h.wasRetriable || isTooEarly:
 		return needTime
 	case !hasToken:
 		return needToken
@@ -196,7 +237,7 @@ func (s *Scheduler[R]) weigh(r *Record[R], h *history, previous uint64, isHealth
 	case !s.cfg.isOrdered() && !hasRecentSuccess:
 		// A share group has finished its other records, so an outage since then would not show.
 		return needSuccess
-	case s.cfg.isOrdered() && s.lastSuccess <= h.firstAlone && s.probeBehind(r) != nil:
+	case s.cfg.isOrdered() && !hasSuccessSinceAlone && s.probeBehind(r) != nil:
 		// Suppose that a batch fails because of a poison record, which is found and dead-lettered. Then the database
 		// goes down, and the batch's next record fails. It has failed before and after a success, but its first
 		// failure was not its own. Only a probe shows the outage. Without a record to probe with, the older success
@@ -204,106 +245,4 @@ func (s *Scheduler[R]) weigh(r *Record[R], h *history, previous uint64, isHealth
 		return needSuccess
 	}
 	return needNothing
-}
-
-// hasFailedFor reports whether the record's clock has reached d, with enough failures on the way.
-func (h *history) hasFailedFor(d time.Duration) bool {
-	return h.tries >= minTries && h.clock >= d || h.tries >= minTriesInLine && h.clockWithLine >= d
-}
-
-const (
-	// minTries is how often a record must fail once its clock has started, however short RetryFor is.
-	minTries          = 2
-	minInheritedTries = 4
-	// maxDeadKeys limits the keys that a partition remembers.
-	maxDeadKeys = 1024
-)
-
-// deadKey is when a key's last record was condemned.
-type deadKey struct {
-	at  time.Time
-	seq uint64
-}
-
-func (s *Scheduler[R]) inheritedClock(r *Record[R]) time.Duration {
-	if len(r.partition.deadKeys) == 0 {
-		return 0
-	}
-	key, hasKey := s.cfg.Key(r.Value)
-	switch dead, ok := r.partition.deadKeys[key]; {
-	case !hasKey || !ok || s.now.Sub(dead.at) > s.cfg.RetryFor:
-		return 0
-	case r.seq > dead.seq:
-		return s.cfg.RetryFor / 4 * 3
-	}
-	return s.cfg.RetryFor
-}
-
-// noteDeadKey does nothing in a share group, where the clocks of a key's records run side by side.
-func (s *Scheduler[R]) noteDeadKey(r *Record[R]) {
-	if !s.cfg.isOrdered() {
-		return
-	}
-	p := r.partition
-	if p.deadKeys == nil || len(p.deadKeys) == maxDeadKeys {
-		p.deadKeys = make(map[uint64]deadKey)
-	}
-	if key, ok := s.cfg.Key(r.Value); ok {
-		p.deadKeys[key] = deadKey{s.now, s.seq}
-	}
-}
-
-// tokens numbers the successes of distinct records. Each dead letter spends one.
-type tokens struct {
-	issued uint64
-	floor  uint64   // those up to here count as spent
-	spent  []uint64 // sorted
-}
-
-const maxSpent = 4096
-
-func (t *tokens) issue() uint64 {
-	t.issued++
-	return t.issued
-}
-
-// firstAfter returns the first unspent token after n.
-func (t *tokens) firstAfter(n uint64) (token uint64, ok bool) {
-	token = max(n, t.floor) + 1
-	i, _ := slices.BinarySearch(t.spent, token)
-	for ; i < len(t.spent) && t.spent[i] == token; i++ {
-		token++
-	}
-	return token, token <= t.issued
-}
-
-func (t *tokens) isSpent(token uint64) bool {
-	_, found := slices.BinarySearch(t.spent, token)
-	return found || token != 0 && token <= t.floor
-}
-
-func (t *tokens) spendAfter(n uint64) {
-	token, _ := t.firstAfter(n)
-	i, _ := slices.BinarySearch(t.spent, token)
-	if t.spent = slices.Insert(t.spent, i, token); len(t.spent) > maxSpent {
-		t.floor, t.spent = t.spent[0], t.spent[1:]
-	}
-}
-
-// renew returns the token of a record that has succeeded again. If it is unspent, it is replaced by
-// one that also counts for records that have failed since.
-func (t *tokens) renew(token uint64) uint64 {
-	if t.revoke(token) != 0 {
-		return token
-	}
-	return t.issue()
-}
-
-// revoke withdraws a record's token and returns 0, unless it has justified a dead letter already.
-func (t *tokens) revoke(token uint64) uint64 {
-	if token == 0 || t.isSpent(token) {
-		return token
-	}
-	t.spendAfter(token - 1)
-	return 0
 }

@@ -9,29 +9,41 @@ package scheduler
 // The member cannot tell that run from an outage, in which a restart costs the locked records a delivery. So it makes no
 // extra fetch once records arrive that are near the delivery limit.
 type extraFetch[R comparable] struct {
-	from *partition[R] // nil if no extra fetch is pending
+	from *partition[R] // the partition that needs the extra fetch; nil if none is pending
 }
 
-// requestExtraFetch reports false if no extra fetch is allowed, or if the last one has not brought any records yet.
+func (f *extraFetch[R]) isPending() bool { return f.from != nil }
+
+func (f *extraFetch[R]) begin(p *partition[R]) { f.from = p }
+
+func (f *extraFetch[R]) end() { f.from = nil }
+
+// requestExtraFetch has the next fetches include p, at full size, until one brings records. It does nothing and reports
+// false if records near the delivery limit have arrived, or if the last extra fetch is still pending.
 func (s *Scheduler[R]) requestExtraFetch(p *partition[R]) bool {
-	if !s.deliveries.sawEarly || s.extraFetch.from != nil {
+	if !s.deliveries.sawEarly || s.extraFetch.isPending() {
 		return false
 	}
-	s.extraFetch.from = p
+	s.extraFetch.begin(p)
 	return true
 }
 
-// fetchIfOutnumbered is a loop's reason for an extra fetch: others have succeeded while r failed, but too few of them. An
+// fetchIfOutnumbered requests an extra fetch for a loop if others have succeeded while r failed, but too few of them. An
 // outage alone is no reason, because a probe shows its end without a lock.
 func (s *Scheduler[R]) fetchIfOutnumbered(r *Record[R], n need) {
 	isShareLoop := !s.cfg.isOrdered() && !s.cfg.CannotUndoCalls
-	if isShareLoop && n == needToken && r.retry.clockStarted {
+	haveTooFewSucceeded := n == needToken && r.retry.history.clockStarted
+	if isShareLoop && haveTooFewSucceeded {
 		s.requestExtraFetch(r.partition)
 	}
 }
 
+// cancelUnneededExtraFetch withdraws the request once its partition has no failing record, or the search is over.
 func (s *Scheduler[R]) cancelUnneededExtraFetch() {
-	if p := s.extraFetch.from; p != nil && (p.failing == 0 || !s.needsEvidence()) {
-		s.extraFetch.from = nil
+	if !s.extraFetch.isPending() {
+		return
+	}
+	if s.extraFetch.from.failing == 0 || !s.needsEvidence() {
+		s.extraFetch.end()
 	}
 }

@@ -1,128 +1,105 @@
 package scheduler
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"math"
 	"slices"
 )
 
-// Finished lists the records beyond a committed offset that are committed too. Its Ranges are never
-// modified, so copies may share them.
-//
-// Suppose that offset 7 fails, and 8 to 20 have been processed. With [Config.FitsGaps], their output is
-// committed with the offset 7 and the range from 8 to 21. Both are stored in the same transaction as
-// the output, so the partition's next owner skips exactly the records that have output. A record is
-// never committed before an earlier one with its key.
-//
-// A log can be truncated, and then gets new records at the same offsets. Those have a later leader
-// epoch than any finished record. So the first record of a later epoch ends the ranges, as does a fetch
-// that goes backward.
-type Finished struct {
-	// Ranges are sorted, and neither overlap nor touch. They may include offsets without a record.
-	Ranges []Range
-	// LeaderEpoch is the highest of the finished records.
-	LeaderEpoch int32
-}
-
-// Range is the offsets from From up to but not including To.
-type Range struct{ From, To int64 }
-
-// Within returns the part of f from one offset up to another.
-func (f Finished) Within(from, to int64) Finished {
-	var ranges []Range
-	for _, r := range f.Ranges {
-		if r = (Range{max(r.From, from), min(r.To, to)}); r.From < r.To {
-			ranges = append(ranges, r)
-		}
-	}
-	if len(ranges) == 0 {
-		return Finished{}
-	}
-	return Finished{ranges, f.LeaderEpoch}
-}
-
-func (f Finished) contains(offset int64) bool {
-	i, _ := slices.BinarySearchFunc(f.Ranges, offset+1, func(r Range, end int64) int { return cmp.Compare(r.To, end) })
-	return i < len(f.Ranges) && f.Ranges[i].From <= offset
-}
-
-func (f Finished) with(more Finished) Finished {
-	if len(f.Ranges) == 0 {
-		return more
-	}
-	all := slices.Concat(f.Ranges, more.Ranges)
-	slices.SortFunc(all, func(a, b Range) int { return cmp.Compare(a.From, b.From) })
-	merged := all[:1]
-	for _, r := range all[1:] {
-		if last := &merged[len(merged)-1]; r.From <= last.To {
-			last.To = max(last.To, r.To)
-		} else {
-			merged = append(merged, r)
-		}
-	}
-	return Finished{merged, max(f.LeaderEpoch, more.LeaderEpoch)}
-}
-
-// gaps is what a partition has committed out of order.
+// gaps tracks what a partition has committed out of order, and whether it can commit more: see [Finished].
 type gaps struct {
-	finished    Finished
-	cutAt       int64  // where the ranges of the commit in progress end, because of a truncation since it began
-	truncatedAt uint64 // the seq of the last fetch that went backward
-	hasResults  bool   // some that no commit has considered
-	isFull      bool   // results are held until the gaps before them close
-	overflows   bool   // the reason is that their ranges would not fit
+	finished    Finished // the ranges that are committed
+	cutAt       int64    // where the ranges of the commit in progress end, because of a truncation since it began
+	truncatedAt uint64   // the seq of the last fetch that went backward
+	hasResults  bool     // the partition has processed records that the next commit must consider
+	isFull      bool     // its processed records are held until the gaps before them close
+	overflows   bool     // they are held because their ranges would not fit, and that was reported
 }
 
-// commitsPastGaps is false while the partition has records from before and after a truncation, whose
-// offsets are out of order.
-func (s *Scheduler[R]) commitsPastGaps(p *partition[R]) bool {
-	return s.cfg.FitsGaps != nil && !p.isFull && !p.isOutOfOrder()
+func (g *gaps) setFinished(f Finished) { g.finished = f }
+
+func (g *gaps) noteResult() { g.hasResults = true }
+
+func (g *gaps) noteFull() { g.isFull = true }
+
+func (g *gaps) setOverflows(overflows bool) { g.overflows = overflows }
+
+// noteTaken records that a commit takes some of a partition's processed records, out of the candidates that the order of
+// keys and the tags allow.
+func (g *gaps) noteTaken(taken, candidates, allProcessed int) {
+	haveSomeNotFit := taken < candidates
+	areAllHeld := taken == 0 && allProcessed > 0
+	g.isFull = haveSomeNotFit || areAllHeld
+	g.hasResults = taken > 0 && taken < allProcessed
 }
 
-func (p *partition[R]) isOutOfOrder() bool { return p.head != nil && p.head.seq < p.truncatedAt }
+// beginCommit begins to watch for truncations that the ranges of a new commit do not know of.
+func (g *gaps) beginCommit() { g.cutAt = math.MaxInt64 }
 
-func (p *partition[R]) cutFinished(at int64) {
-	p.cutAt = min(p.cutAt, at)
-	if n := len(p.finished.Ranges); n > 0 && p.finished.Ranges[n-1].To > at {
-		p.finished = p.finished.Within(0, at)
+// noteCommitted stores the ranges of a commit that has succeeded, except for what was truncated meanwhile.
+func (g *gaps) noteCommitted(f Finished) { g.finished = f.Within(0, g.cutAt) }
+
+// noteTruncation records a fetch that has gone back to an offset.
+func (g *gaps) noteTruncation(offset int64, seq uint64) {
+	g.truncatedAt = seq
+	g.cut(offset)
+}
+
+// noteLeaderEpoch ends the ranges at a fetched record, if its epoch is later than that of any finished record.
+func (g *gaps) noteLeaderEpoch(offset int64, epoch int32) {
+	if len(g.finished.Ranges) > 0 && epoch > g.finished.LeaderEpoch {
+		g.cut(offset)
 	}
 }
 
-// noteTruncation precedes the records of a batch.
+// cut ends the ranges at an offset, because the log has other records from there on.
+func (g *gaps) cut(at int64) {
+	g.cutAt = min(g.cutAt, at)
+	if n := len(g.finished.Ranges); n > 0 && g.finished.Ranges[n-1].To > at {
+		g.finished = g.finished.Within(0, at)
+	}
+}
+
+// isFinished reports whether the record at an offset is committed already.
+func (g *gaps) isFinished(offset int64) bool {
+	return len(g.finished.Ranges) > 0 && g.finished.contains(offset)
+}
+
+// commitsPastGaps reports whether a commit may take processed records of p that follow an unfinished one.
+func (s *Scheduler[R]) commitsPastGaps(p *partition[R]) bool {
+	return s.cfg.FitsGaps != nil && !p.gaps.isFull && !p.isOutOfOrder()
+}
+
+// isOutOfOrder reports whether p still has records from before a truncation, so that its offsets may not be in order.
+func (p *partition[R]) isOutOfOrder() bool { return p.head != nil && p.head.seq < p.gaps.truncatedAt }
+
+// noteTruncation detects a batch that begins before the end of the last one. Call it before the batch enters the buffer.
 func (s *Scheduler[R]) noteTruncation(p *partition[R], b Batch[R]) {
 	first := b.Next.Offset
 	if len(b.Records) > 0 {
 		first = b.Records[0].Offset
 	}
 	if first < p.next.Offset {
-		p.truncatedAt = s.nextSeq()
-		p.cutFinished(first)
+		p.gaps.noteTruncation(first, s.clock.nextSeq())
 	}
-}
-
-// isFinished reports whether a fetched record is committed already.
-func (p *partition[R]) isFinished(r *Record[R]) bool {
-	if len(p.finished.Ranges) == 0 {
-		return false
-	}
-	if r.LeaderEpoch > p.finished.LeaderEpoch {
-		p.cutFinished(r.Offset)
-	}
-	return p.finished.contains(r.Offset)
 }
 
 // takePastGaps is takePrefixes for a member that commits past gaps.
 func (s *Scheduler[R]) takePastGaps() (calls []*Call[R]) {
 	// The calls with a tag go first, as in takePrefixes.
 	for _, p := range s.partitions {
+		if !p.gaps.hasResults {
+			continue
+		}
 		var tried []*retry[R]
-		for r := p.head; p.hasResults && r != nil; r = r.next {
-			if r.state != processed || r.call.tag == nil || slices.Contains(tried, r.call.tag) {
+		for r := p.head; r != nil; r = r.next {
+			isTaggedResult := r.state == processed && r.call.hasTag()
+			if !isTaggedResult || slices.Contains(tried, r.call.tag) {
 				continue
 			}
-			if calls = s.appendCommittable(nil, p, r.call.tag); len(calls) > 0 {
+			calls = s.appendCommittable(nil, p, r.call.tag)
+			if len(calls) > 0 {
 				s.commitNow()
 				return calls
 			}
@@ -130,44 +107,53 @@ func (s *Scheduler[R]) takePastGaps() (calls []*Call[R]) {
 		}
 	}
 	for _, p := range s.partitions {
-		if p.hasResults {
+		if p.gaps.hasResults {
 			calls = s.appendCommittable(calls, p, nil)
 		}
 	}
 	return calls
 }
 
-// appendCommittable appends as many of p's processed calls with a tag as can be committed.
+// appendCommittable appends as many of p's processed calls with the given tag as can be committed.
 func (s *Scheduler[R]) appendCommittable(calls []*Call[R], p *partition[R], tag *retry[R]) []*Call[R] {
-	var recs []*Record[R]
-	held, all, prefix := make(map[*chain]bool), 0, 0
+	candidates, prefix, allProcessed := p.commitCandidates(tag)
+	n := len(candidates)
+	for n > prefix && !s.fitsPastGaps(p, candidates[:n]) {
+		n = (prefix + n) / 2
+	}
+	if tag == nil {
+		s.setOverflows(p, n < len(candidates) && !p.isOutOfOrder())
+		p.gaps.noteTaken(n, len(candidates), allProcessed)
+	}
+	if p.gaps.hasResults && n > 0 {
+		s.pending.setCommitAt(s.clock.now)
+	}
+	for _, r := range candidates[:n] {
+		calls = append(calls, r.call)
+	}
+	return calls
+}
+
+// commitCandidates returns p's processed records whose calls have the given tag, except those behind a record of the same
+// key with another tag. The first prefix of them follow no gap. allProcessed counts the processed records with any tag.
+func (p *partition[R]) commitCandidates(tag *retry[R]) (candidates []*Record[R], prefix, allProcessed int) {
+	heldKeys := make(map[*chain]bool)
 	for r, i := p.head, 0; r != nil; r, i = r.next, i+1 {
 		if r.state != processed {
 			continue
 		}
-		if all++; r.call.tag != tag || r.chain != nil && held[r.chain] {
-			held[r.chain] = true
+		allProcessed++
+		isKeyHeld := r.chain != nil && heldKeys[r.chain]
+		if r.call.tag != tag || isKeyHeld {
+			heldKeys[r.chain] = true
 			continue
 		}
-		if recs = append(recs, r); i == prefix {
+		candidates = append(candidates, r)
+		if i == prefix {
 			prefix++
 		}
 	}
-	n := len(recs)
-	for n > prefix && !s.fitsPastGaps(p, recs[:n]) {
-		n = (prefix + n) / 2
-	}
-	if tag == nil {
-		s.setOverflows(p, n < len(recs) && !p.isOutOfOrder())
-		p.isFull, p.hasResults = n < len(recs) || n == 0 && all > 0, n > 0 && n < all
-	}
-	if p.hasResults && n > 0 {
-		s.commitAt = s.now
-	}
-	for _, r := range recs[:n] {
-		calls = append(calls, r.call)
-	}
-	return calls
+	return candidates, prefix, allProcessed
 }
 
 // fitsPastGaps reports whether the source could store p's progress with these processed records.
@@ -193,8 +179,9 @@ func (s *Scheduler[R]) fitsPastGaps(p *partition[R], recs []*Record[R]) bool {
 // progressPastGaps returns what to commit for the records in the state committing, of which lastInTxn
 // is the last. A range reaches from gap to gap, so that markers and compacted offsets do not divide it.
 func (p *partition[R]) progressPastGaps() Offset {
-	o, added := Offset{Partition: p.id, Position: p.next}, Finished{LeaderEpoch: -1}
-	var gap *Record[R]
+	o := Offset{Partition: p.id, Position: p.next}
+	added := Finished{LeaderEpoch: -1}
+	var gap *Record[R] // the latest record that the commit leaves out
 	for r := p.head; r != nil && (gap == nil || r.seq <= p.lastInTxn.seq); r = r.next {
 		switch {
 		case r.state != committing:
@@ -204,14 +191,14 @@ func (p *partition[R]) progressPastGaps() Offset {
 				o.Position = Position{r.Offset, r.LeaderEpoch}
 			}
 			gap = r
-		case gap == nil:
+		case gap == nil: // the offset itself covers r
 		case r.next == nil:
 			added = Finished{append(added.Ranges, Range{gap.Offset + 1, p.next.Offset}), r.LeaderEpoch}
 		case r.next.state != committing:
 			added = Finished{append(added.Ranges, Range{gap.Offset + 1, r.next.Offset}), r.LeaderEpoch}
 		}
 	}
-	o.Finished = p.finished.with(added).Within(o.Position.Offset, math.MaxInt64)
+	o.Finished = p.gaps.finished.with(added).Within(o.Position.Offset, math.MaxInt64)
 	return o
 }
 
@@ -223,20 +210,21 @@ var (
 	errStranded = errors.New("the partition is released before this record has finished, so its next owner will repeat later calls that have succeeded")
 )
 
+// setOverflows records whether p's ranges would not fit, and reports a failure when that begins.
 func (s *Scheduler[R]) setOverflows(p *partition[R], overflows bool) {
 	// Gaps that wait on purpose are no failure.
 	overflows = overflows && (p.hasFailures() || !p.oldestGap().isPostponed())
-	if overflows && !p.overflows {
+	if overflows && !p.gaps.overflows {
 		s.report(Failure{Op: opGaps, Err: s.overflowErr(p)})
 	}
-	p.overflows = overflows
+	p.gaps.setOverflows(overflows)
 }
 
 func (s *Scheduler[R]) overflowErr(p *partition[R]) error {
 	return s.cfg.describe(p.oldestGap().Value, errOverflow)
 }
 
-// oldestGap requires a partition that has records.
+// oldestGap returns p's first record that is not processed, or its last if all are. p must have records.
 func (p *partition[R]) oldestGap() *Record[R] {
 	gap := p.head
 	for gap.next != nil && gap.isProcessed() {

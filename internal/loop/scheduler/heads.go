@@ -13,7 +13,7 @@ func (s *Scheduler[R]) Heads() map[PartitionID]Head[R] {
 	heads := make(map[PartitionID]Head[R])
 	for _, p := range s.partitions {
 		oldest, _ := s.oldestOf(p)
-		if r := cmp.Or(oldest, p.firstArrival()); r != nil {
+		if r := cmp.Or(oldest, p.arrivals.firstRecord()); r != nil {
 			heads[PartitionID{Topic: p.id.Topic, Index: p.id.Index}] = Head[R]{r.Value, r.Offset}
 		}
 	}

@@ -23,20 +23,22 @@ import (
 // And a key that is about as frequent as the bottleneck never waits. Two bottlenecks would otherwise take turns at holding each
 // other up.
 type keyLead[R comparable] struct {
-	admitted    *Record[R] // the last that may start; nil if that has been removed
-	admittedSeq uint64
-	hasNoRival  bool // no record beyond admitted may start; reset whenever one is listed or fetched
-	isHolding   bool // it has held back a call since the last check for congestion
+	admitted    *Record[R] // the last record that is known not to be behind a bottleneck; nil if that has been removed
+	admittedSeq uint64     // the highest seq that has been admitted
+	hasNoRival  bool       // no record beyond admitted may start; cleared whenever one is listed or fetched
+	isHolding   bool       // a call was held back since the last check for congestion
 }
 
 // chain is shared by the buffered records of one key, if there are several.
 type chain struct {
-	next, last              uint32 // the places of its first record that is not processed, and of its last
-	firstOffset, lastOffset int64  // at the places 0 and last
-	failing                 int
-	callTime                time.Duration // 0 if unknown
-	hopefulTime             time.Duration // like callTime, but one slow call does not raise it
-	runningSince            time.Time     // zero unless it has a running call
+	next         uint32        // the place of its first record that is not processed
+	last         uint32        // the place of its last record
+	firstOffset  int64         // the offset of the record at place 0
+	lastOffset   int64         // the offset of its last record
+	failing      int           // how many of its records have a retry
+	callTime     time.Duration // the moving average of its calls' times; 0 if unknown
+	hopefulTime  time.Duration // like callTime, but one slow call does not raise it
+	runningSince time.Time     // when its running call began; zero if it has none
 }
 
 const (
@@ -49,31 +51,60 @@ const (
 	maxPastFirstCall = 500
 )
 
+// newChain returns a chain whose only record is r.
+func newChain[R comparable](r *Record[R]) *chain {
+	k := &chain{firstOffset: r.Offset}
+	if r.isProcessed() {
+		k.next = 1
+	}
+	if r.state == running {
+		k.runningSince = r.call.Began
+	}
+	if r.retry != nil {
+		k.failing = 1
+	}
+	return k
+}
+
+// joinChain appends r to the chain of the previous record with its key.
 func (r *Record[R]) joinChain(previous *Record[R]) {
 	if previous.chain == nil {
-		previous.chain = &chain{firstOffset: previous.Offset}
-		if previous.isProcessed() {
-			previous.chain.next = 1
-		}
-		if previous.state == running {
-			previous.chain.runningSince = previous.call.Began
-		}
-		if previous.retry != nil {
-			previous.chain.failing = 1
-		}
+		previous.chain = newChain(previous)
 	}
-	r.chain, r.place = previous.chain, previous.place+1
+	r.chain = previous.chain
+	r.place = previous.place + 1
 	r.endChain()
 }
 
 // endChain makes r the last record of its chain.
 func (r *Record[R]) endChain() {
-	r.chain.last, r.chain.lastOffset, r.partition.lead.hasNoRival = r.place, r.Offset, false
+	r.chain.endAt(r.place, r.Offset)
+	r.partition.lead.allowRivals()
 }
 
-func (k *chain) noteCall(took time.Duration) {
-	k.hopefulTime, k.callTime, k.runningSince = min(k.callTime, took), average(k.callTime, took), time.Time{}
+func (k *chain) endAt(place uint32, offset int64) {
+	k.last = place
+	k.lastOffset = offset
 }
+
+// continueAt sets the place of the first record that is not processed.
+func (k *chain) continueAt(place uint32) { k.next = place }
+
+func (k *chain) countFailing(n int) { k.failing += n }
+
+func (k *chain) beginCall(now time.Time) { k.runningSince = now }
+
+func (k *chain) endCall(took time.Duration) {
+	k.hopefulTime = min(k.callTime, took)
+	k.callTime = average(k.callTime, took)
+	k.runningSince = time.Time{}
+}
+
+// reset has all of the partition's records examined again.
+func (l *keyLead[R]) reset() { *l = keyLead[R]{} }
+
+// allowRivals makes the next choose look for a rival of the bottleneck again.
+func (l *keyLead[R]) allowRivals() { l.hasNoRival = false }
 
 func (l *keyLead[R]) forget(r *Record[R]) {
 	if r == l.admitted {
@@ -95,11 +126,12 @@ func (l *keyLead[R]) choose(first *Record[R], concurrency int, now time.Time, ma
 			}
 		}
 	}
-	l.hasNoRival, l.isHolding = true, true
+	l.hasNoRival = true
+	l.isHolding = true
 	return nil
 }
 
-// bottleneckBefore returns the key that r must wait for, or nil.
+// bottleneckBefore returns the key that r must wait for, or nil. It admits the records before r up to that key's.
 func (l *keyLead[R]) bottleneckBefore(r *Record[R], concurrency int, now time.Time) *chain {
 	for l.admittedSeq < r.seq {
 		next := r.partition.head
@@ -110,7 +142,8 @@ func (l *keyLead[R]) bottleneckBefore(r *Record[R], concurrency int, now time.Ti
 		if isUnreached && next.outlastsDrain(now) && next.hasBottleneckKey(concurrency, now) {
 			return next.chain
 		}
-		l.admitted, l.admittedSeq = next, max(l.admittedSeq, next.seq)
+		l.admitted = next
+		l.admittedSeq = max(l.admittedSeq, next.seq)
 	}
 	return nil
 }
@@ -136,7 +169,7 @@ func (r *Record[R]) hasBottleneckKey(concurrency int, now time.Time) bool {
 	hasEnded := p.tail.Offset-k.lastOffset > endedAfter*k.distance()
 	// A key that is only just slower than the others is faster at times. And a few records can be close together by chance.
 	margin := max(1.5, 1+6/math.Sqrt(float64(k.last)))
-	othersTake := p.recordTime * time.Duration(float64(k.distance())*margin) / time.Duration(concurrency)
+	othersTake := p.turns.recordTime * time.Duration(float64(k.distance())*margin) / time.Duration(concurrency)
 	catchesUp := othersTake >= cmp.Or(k.hopefulTime, r.guessCallTime(now)) // one slow call makes no bottleneck
 	return k.failing == 0 && !hasEnded && !catchesUp
 }
@@ -146,7 +179,7 @@ func (r *Record[R]) guessCallTime(now time.Time) time.Duration {
 	k, p := r.chain, r.partition
 	isLeftBehind := !k.runningSince.IsZero() && p.records-p.queued >= maxPastFirstCall
 	if isLeftBehind {
-		return max(p.recordTime, now.Sub(k.runningSince))
+		return max(p.turns.recordTime, now.Sub(k.runningSince))
 	}
-	return p.recordTime
+	return p.turns.recordTime
 }

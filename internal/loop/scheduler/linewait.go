@@ -14,9 +14,11 @@ import "time"
 // A record is not in line while it is parked or waits for its predecessor. The methods take [evidence.active],
 // which leaves out pauses.
 type lineWait struct {
-	total, enteredAt time.Duration
+	total     time.Duration // the sum of the waits that have ended
+	enteredAt time.Duration // the active time at which the latest wait began
 }
 
+// minTriesInLine is how often a record must have failed alone before its waits in line count.
 const minTriesInLine = 8
 
 func (w *lineWait) enter(active time.Duration) { w.enteredAt = active }

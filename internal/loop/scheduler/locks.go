@@ -1,6 +1,30 @@
 package scheduler
 
-import "time"
+import (
+	"errors"
+	"time"
+)
+
+// releases holds the records that a share group gives back: see [Release].
+type releases[R comparable] struct {
+	waiting    []*Record[R] // the records of the next Release
+	inProgress []*Record[R] // the records of the Release in progress
+}
+
+var (
+	errStopped  = errors.New("the worker ended before it was done")
+	errLockLost = errors.New("its lock was lost while it waited for its turn")
+)
+
+func (rl *releases[R]) add(r *Record[R]) { rl.waiting = append(rl.waiting, r) }
+
+// begin moves the waiting records to the Release in progress.
+func (rl *releases[R]) begin() {
+	rl.inProgress = rl.waiting
+	rl.waiting = nil
+}
+
+func (rl *releases[R]) end() { rl.inProgress = nil }
 
 // HasQueued reports whether any record is queued, and so needs [CheckLocks] in a share group.
 func (s *Scheduler[R]) HasQueued() bool { return s.queued > 0 }
@@ -17,11 +41,13 @@ func (s *Scheduler[R]) checkLocks(lockOf func(R) Lock) {
 			if r.state != queued {
 				continue
 			}
-			switch lock := lockOf(r.Value); {
+			lock := lockOf(r.Value)
+			isReleasedAlready := r.retry != nil && r.retry.lastDelivery // and only waits for its dead letter
+			switch {
 			case lock == Returned:
 				s.remove(r)
 			case s.isKept(r): // it is retried without its lock
-			case lock == Expiring && (r.retry == nil || !r.retry.lastDelivery):
+			case lock == Expiring && !isReleasedAlready:
 				s.expire(r)
 			}
 		}
@@ -40,13 +66,13 @@ const longPause = 2 * time.Second
 // record at most one delivery. A record that has run stays too, since its failures and backoff are
 // known only here.
 func (s *Scheduler[R]) releaseIfPaused() {
-	isPausedWithLocks := s.paused && !s.stopping // a shutdown releases all records
-	if !isPausedWithLocks || !s.hasCome(s.pausedAt.Add(longPause)) {
+	isPausedWithLocks := s.pause.isActive && !s.shutdown.isActive // a shutdown releases all records
+	if !isPausedWithLocks || !s.clock.hasCome(s.pause.since.Add(longPause)) {
 		return
 	}
 	// A canceled fetch may not have reached the source yet, and would undo ReleaseUnpolled.
-	if !s.hasReleasedUnpolled && !s.fetching {
-		s.hasReleasedUnpolled = true
+	if !s.pause.hasReleasedUnpolled && !s.fetch.isRunning {
+		s.pause.noteUnpolledReleased()
 		s.emit(ReleaseUnpolled{})
 	}
 	for _, p := range s.partitions {
@@ -58,41 +84,44 @@ func (s *Scheduler[R]) releaseIfPaused() {
 	}
 }
 
+// expire adds a queued record to the next Release.
 func (s *Scheduler[R]) expire(r *Record[R]) {
 	s.setState(r, releasing)
-	if r == s.reserve {
-		s.reserve = nil
-	}
-	s.expiring = append(s.expiring, r)
+	s.reserve.forget(r)
+	s.releases.add(r)
 }
 
+// startRelease releases the waiting records, each with the reason why it was not processed.
 func (s *Scheduler[R]) startRelease() {
-	s.releasing, s.expiring = s.expiring, nil
-	recs := make([]Rejection[R], len(s.releasing))
-	for i, r := range s.releasing {
+	s.releases.begin()
+	recs := make([]Rejection[R], len(s.releases.inProgress))
+	for i, r := range s.releases.inProgress {
 		recs[i] = Rejection[R]{r.Value, errLockLost}
 		if r.cause != nil {
 			recs[i].Err = *r.cause
-		} else if s.stopping {
+		} else if s.shutdown.isActive {
 			recs[i].Err = errStopped
 		}
 	}
 	s.begin(opRelease, Release[R]{Records: recs})
 }
 
+// released removes the records of a Release, and condemns those that the group will not deliver again.
 func (s *Scheduler[R]) released(res *Result[R]) {
-	var last []*Record[R]
-	for _, r := range s.releasing {
+	var undeliverable []*Record[R]
+	for _, r := range s.releases.inProgress {
 		if m := res.MarkOf(r.Value); m.Verdict == Reject {
-			r.cause, last = &m.Err, append(last, r)
+			r.cause = &m.Err
 			s.setState(r, queued)
+			undeliverable = append(undeliverable, r)
 		} else {
 			s.remove(r)
 		}
 	}
-	s.releasing = nil
-	if len(last) > 0 {
-		s.condemn(last, res.Notice).lastDelivery = true
+	s.releases.end()
+	if len(undeliverable) > 0 {
+		g := s.condemn(undeliverable, res.Notice)
+		g.lastDelivery = true
 	}
 	if res.Failure != nil {
 		s.report(*res.Failure)

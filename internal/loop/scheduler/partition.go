@@ -7,45 +7,48 @@ import (
 
 // partition holds the uncommitted records of one assignment, in the order of fetching.
 type partition[R comparable] struct {
-	standing
-	brakes
-	intake
-	arrived[R]
-	allowance
-	gaps
+	// These hold what the scheduler's parts of the same names know about the partition.
+	turns     partitionTurns
+	admission partitionAdmission
+	arrivals  partitionArrivals[R]
+	quota     partitionQuota
 
-	lead keyLead[R]
+	brakes   brakes
+	gaps     gaps
+	lead     keyLead[R]
+	deadKeys deadKeys
 
 	id         PartitionID
-	head, tail *Record[R]
-	lastOfKey  map[uint64]*Record[R] // with ByKey
-	parked     []*Record[R]          // may include records that have moved on
-	queues     [numQueues]queue[R]
-	deadKeys   map[uint64]deadKey // see evidence
+	head, tail *Record[R]            // the ends of the list of buffered records
+	lastOfKey  map[uint64]*Record[R] // with ByKey, the newest buffered record of each key
+	parked     []*Record[R]          // the parked records, and perhaps some that have moved on
+	queues     [numQueues]queue[R]   // the listed records
 
-	records, queued int
-	failing         int   // records with a retry
-	postponed       int   // of those
-	bytes, output   int64 // bytes includes output
+	records   int   // how many records are buffered
+	queued    int   // how many of them are queued
+	failing   int   // how many of them have a retry, including the postponed ones
+	postponed int   // how many of them are postponed
+	bytes     int64 // the size of the buffered records, plus output
+	output    int64 // with ByKey, the size of the output that their calls hold
 
-	next           Position // after everything fetched
+	next           Position // the position after everything that has entered the buffer
 	committed      Position
 	committedAt    time.Time
-	lastInTxn      *Record[R] // set while a commit is assembled
-	lastCommitting *Record[R] // of the commit in progress
+	lastInTxn      *Record[R] // the last record of the commit that is being assembled; nil at other times
+	lastCommitting *Record[R] // the last record of the commit in progress
 
-	isRestoring bool // see table.go
+	isRestoring bool // the partition waits for [Restored]
+	revoking    bool // a rebalance waits for the partition's drain
 
-	revoking  bool
-	drainUpTo uint64 // while draining, only records before this seq may start
-	overtaken uint64 // seq of the furthest record that has succeeded as a probe
-	removed   int    // records since the last tidy
+	drainUpTo uint64 // during a drain, only records before this seq may start
+	overtaken uint64 // the seq of the furthest record that has succeeded as a probe before its turn
+	removed   int    // how many records were removed since the last tidy
 
-	detached *Record[R] // the last record that was detached
+	detached *Record[R] // the last record that detach has covered
 }
 
 func (s *Scheduler[R]) addPartition(id PartitionID, at Position) *partition[R] {
-	p := &partition[R]{id: id, next: at, committed: at, committedAt: s.now}
+	p := &partition[R]{id: id, next: at, committed: at, committedAt: s.clock.now}
 	if s.cfg.Ordering == ByKey {
 		p.lastOfKey = make(map[uint64]*Record[R])
 	}
@@ -54,13 +57,17 @@ func (s *Scheduler[R]) addPartition(id PartitionID, at Position) *partition[R] {
 	}
 	s.byID[id] = p
 	s.partitions = append(s.partitions, p)
+	s.quota.divideAmong(len(s.partitions))
 	return p
 }
 
 // enqueue appends a fetched record to its partition.
 func (s *Scheduler[R]) enqueue(p *partition[R], r *Record[R]) {
-	r.seq, r.partition = s.nextSeq(), p
-	s.startWait(r)
+	r.seq = s.clock.nextSeq()
+	r.partition = p
+	if s.cfg.BatchWait != 0 {
+		s.batch.noteRecord(r.seq, s.clock.now)
+	}
 	s.follow(r, p.tail)
 	if p.queued == 0 {
 		s.turns.beginWait(p)
@@ -73,7 +80,7 @@ func (s *Scheduler[R]) enqueue(p *partition[R], r *Record[R]) {
 	p.tail = r
 	p.records++
 	p.bytes += int64(r.Size)
-	s.bytes += int64(r.Size)
+	s.buffer.addInput(int64(r.Size))
 	s.setState(r, queued)
 	s.list(r)
 }
@@ -89,20 +96,23 @@ func (s *Scheduler[R]) follow(r, previous *Record[R]) {
 		if !ok {
 			return
 		}
-		if previous, r.partition.lastOfKey[key] = r.partition.lastOfKey[key], r; previous != nil {
+		previous = r.partition.lastOfKey[key]
+		r.partition.lastOfKey[key] = r
+		if previous != nil {
 			r.joinChain(previous)
 		}
 	}
 	if previous != nil {
-		previous.successor, r.waits = r, !previous.isProcessed()
+		previous.successor = r
+		r.waits = !previous.isProcessed()
 	}
 }
 
-// remove forgets a record. tidy takes it out of its partition's queue.
+// remove forgets a record. It stays linked in its partition until the next tidy.
 func (s *Scheduler[R]) remove(r *Record[R]) {
 	p := r.partition
 	s.setState(r, removed)
-	delete(s.deliveries.kept, r)
+	s.deliveries.forget(r)
 	if r.retry != nil {
 		s.setRetry(r, nil)
 	}
@@ -111,9 +121,7 @@ func (s *Scheduler[R]) remove(r *Record[R]) {
 			delete(p.lastOfKey, key)
 		}
 	}
-	if r == s.reserve {
-		s.reserve = nil
-	}
+	s.reserve.forget(r)
 	if r == p.detached {
 		p.detached = nil
 	}
@@ -121,46 +129,60 @@ func (s *Scheduler[R]) remove(r *Record[R]) {
 	p.removed++
 	p.records--
 	p.bytes -= int64(r.Size)
-	s.bytes -= int64(r.Size)
-	// Records are allocated together, so one that stays must not keep the others' memory alive.
-	r.Value, r.successor, r.call, r.cause = *new(R), nil, nil, nil
+	s.buffer.addInput(-int64(r.Size))
+	r.dropReferences()
 	if p.removed == 1 {
 		s.untidy = append(s.untidy, p)
 	}
 }
 
-// tidy unlinks removed records.
+// tidy unlinks the removed records of all partitions.
 func (s *Scheduler[R]) tidy() {
 	for _, p := range s.untidy {
-		var last *Record[R]
-		link := &p.head
-		for *link != nil {
-			if r := *link; r.state == removed {
-				*link, r.next = r.next, nil
-				p.removed--
-				continue
-			}
-			if p.removed == 0 {
-				last = p.tail
-				break
-			}
-			last, link = *link, &(*link).next
-		}
-		if p.tail, p.removed = last, 0; last == nil {
-			s.policy.emptied(p)
+		p.unlinkRemoved()
+		if p.tail == nil && !s.policy.keepsEmptyPartitions() {
+			s.forget(p)
 		}
 	}
 	clear(s.untidy)
 	s.untidy = s.untidy[:0]
 }
 
+// unlinkRemoved takes the removed records out of p's list. It walks only as far as the last of them.
+func (p *partition[R]) unlinkRemoved() {
+	var last *Record[R]
+	link := &p.head
+	for *link != nil {
+		r := *link
+		if r.state == removed {
+			*link = r.next
+			r.next = nil
+			p.removed--
+			continue
+		}
+		if p.removed == 0 {
+			last = p.tail
+			break
+		}
+		last = r
+		link = &r.next
+	}
+	p.tail = last
+	p.removed = 0
+}
+
+// forget removes a partition without buffered records from the scheduler and its parts.
 func (s *Scheduler[R]) forget(p *partition[R]) {
 	delete(s.byID, p.id)
 	s.partitions = without(s.partitions, p)
+	s.quota.divideAmong(len(s.partitions))
 	s.quota.forget(p)
 	s.arrivals.forget(p)
 	s.admission.forget(p)
 }
+
+// hasPartition reports whether p has not been forgotten.
+func (s *Scheduler[R]) hasPartition(p *partition[R]) bool { return s.byID[p.id] == p }
 
 // drop forgets a partition, and undoes the calls that have its records (rule 5). A commit in
 // progress continues: the source rejects its offsets unless they were sent in time.
@@ -176,6 +198,19 @@ func (s *Scheduler[R]) drop(p *partition[R]) {
 	s.forget(p)
 }
 
+// dropAll drops those of the partitions that the member still has.
+func (s *Scheduler[R]) dropAll(partitions []*partition[R]) {
+	s.tidy()
+	for _, p := range partitions {
+		if s.hasPartition(p) {
+			s.drop(p)
+		}
+	}
+	s.tidy()
+	s.unpark()
+}
+
+// without deletes the first v from s, in place.
 func without[T comparable](s []T, v T) []T {
 	if i := slices.Index(s, v); i >= 0 {
 		return slices.Delete(s, i, i+1)

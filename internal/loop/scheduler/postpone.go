@@ -17,15 +17,23 @@ import (
 // The retry keeps the history of earlier failures. Otherwise a poison record that is postponed between
 // its failures would never be dead-lettered.
 type postponement struct {
-	postponed     bool // the last call of the records has postponed them
-	postponements int  // since they last failed
+	isActive bool // the last call of the records has postponed them
+	count    int  // how often they were postponed since they last failed
+}
+
+func (p *postponement) add() {
+	p.isActive = true
+	p.count++
 }
 
 // minPostponement keeps a handler that is always a moment early from spinning.
 const minPostponement = 10 * time.Millisecond
 
-func (r *Record[R]) isPostponed() bool { return r.retry != nil && r.retry.postponed }
-func (r *Record[R]) hasFailed() bool   { return r.retry != nil && !r.retry.postponed }
+func (r *Record[R]) isPostponed() bool { return r.retry != nil && r.retry.postponement.isActive }
+func (r *Record[R]) hasFailed() bool   { return r.retry != nil && !r.retry.postponement.isActive }
+
+// isOnlyPostponed reports whether the records are postponed, and have never failed.
+func (g *retry[R]) isOnlyPostponed() bool { return g.postponement.isActive && g.failures == 0 }
 
 // hasFailures reports whether p has a record that is failing, and not just postponed.
 func (p *partition[R]) hasFailures() bool { return p.failing > p.postponed }
@@ -36,26 +44,26 @@ func (s *Scheduler[R]) postpone(recs []*Record[R], res *Result[R]) {
 	if i := slices.IndexFunc(recs, func(r *Record[R]) bool { return r.Value == res.Culprit }); i >= 0 {
 		recs = recs[i : i+1]
 	}
-	g := retry[R]{since: s.now}
+	g := retry[R]{since: s.clock.now}
 	if old := recs[0].retry; old != nil {
 		g = *old
 	}
-	g.postponed, g.wasPostponed, g.outputRejected = true, true, false
-	g.postponements++
+	g.postponement.add()
+	g.history.notePostponed()
+	g.outputRejected = false
 	delay := max(res.RetryAfter, minPostponement)
 	if res.RetryAfter <= 0 {
-		delay = wait.Doubling(minPostponement, s.cfg.MaxBackoff).After(g.postponements)
+		delay = wait.Doubling(minPostponement, s.cfg.MaxBackoff).After(g.postponement.count)
 	}
-	g.due = s.now.Add(delay)
+	g.due = s.clock.now.Add(delay)
 	g.notBefore = g.due
-	s.groupAt(g.cuts(recs), recs, g)
+	s.newRetriesAt(g.cuts(recs), recs, g)
 }
 
 // isolatesRetry reports whether a retry needs a transaction of its own. Records that were only postponed
 // do not, unless calls join their transactions: another postponement would then abort the calls before it.
 func (s *Scheduler[R]) isolatesRetry(g *retry[R]) bool {
-	isOnlyPostponed := g.postponed && g.failures == 0
-	return s.cfg.IsolateRetries && (!isOnlyPostponed || s.hasJoined)
+	return s.cfg.IsolateRetries && (!g.isOnlyPostponed() || s.calls.hasJoined)
 }
 
 // postponedKeys returns the keys that wait for a postponement, so that no probe overtakes it.
@@ -74,14 +82,17 @@ func (s *Scheduler[R]) postponedKeys(p *partition[R]) map[uint64]bool {
 
 // isNotDue reports whether r is postponed until some later time.
 func (s *Scheduler[R]) isNotDue(r *Record[R]) bool {
-	return r.isPostponed() && r.retry.due.After(s.now)
+	return r.isPostponed() && r.retry.due.After(s.clock.now)
 }
 
 // isFullOfPostponed reports whether a share group must lock no more records in p. No brake slows down
 // postponements, so one partition could fill the buffer before it counts as failing for long.
 func (s *Scheduler[R]) isFullOfPostponed(p *partition[R]) bool {
 	half := s.cfg.MaxBytes / 2
-	return p.postponed > 0 && s.bytes >= half && p.bytes >= half/int64(len(s.partitions))
+	if p.postponed == 0 || s.buffer.bytes < half {
+		return false
+	}
+	return p.bytes >= half/int64(len(s.partitions))
 }
 
 // isOnlyPostponement reports whether a call has processed nothing because of a postponement. Its speed

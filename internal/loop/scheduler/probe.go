@@ -4,77 +4,87 @@ import (
 	"errors"
 	"math"
 	"slices"
-	"time"
 )
 
 // probes is the last resort for a record that has failed for all of RetryFor while nothing shows
 // whether other records succeed: the application is called with another record, and the output is
 // dropped.
 type probes[R comparable] struct {
-	probeFor     *Record[R] // wants a probe
-	probeNeed    need
-	probeBackoff throttle
+	requestedBy *Record[R] // the failing record that needs a probe; nil if none does
+	need        need       // what the latest record that requested a probe lacks
+	backoff     throttle   // keeps probes apart
 
-	// reserve is a good record that a share group keeps uncommitted during a search. No record waits
-	// behind a failing one there, so nothing else would be left to probe with.
-	reserve    *Record[R]
-	reservedAt time.Time
-
-	peeking        bool
-	peekedBehind   R
-	peekedBehindID recordID
-	peeked         R
-	peekedOffset   int64
-	peekTokens     map[int64]uint64 // by offset, since a record may be peeked at again
+	// trials are the calls that wait for a trial commit, which shows whether the broker accepts their output. Each is a
+	// probe, or has a candidate for the [reserve].
+	trials []*Call[R]
 }
 
 // maxProbeDistance is how far behind a failing record a probe may be.
 const maxProbeDistance = 1000
 
-// seekEvidence follows the failure of a single record.
+func (ps *probes[R]) request(failing *Record[R], n need) {
+	ps.requestedBy = failing
+	ps.need = n
+}
+
+// requestAgain requests another probe with the need of the last one.
+func (ps *probes[R]) requestAgain(failing *Record[R]) { ps.requestedBy = failing }
+
+func (ps *probes[R]) cancelRequest() { ps.requestedBy = nil }
+
+func (ps *probes[R]) addTrial(c *Call[R]) { ps.trials = append(ps.trials, c) }
+
+func (ps *probes[R]) removeTrial(c *Call[R]) { ps.trials = without(ps.trials, c) }
+
+// takeTrial removes and returns the oldest of the trials.
+func (ps *probes[R]) takeTrial() *Call[R] {
+	c := ps.trials[0]
+	ps.trials = slices.Delete(ps.trials, 0, 1)
+	return c
+}
+
+// seekEvidence arranges for what a record that has just failed alone still lacks: it may request a probe or an extra fetch,
+// and hold back a reserve.
 func (s *Scheduler[R]) seekEvidence(r *Record[R], n need) {
-	mayUseSpare := s.cfg.CannotUndoCalls && s.active-s.activeAtSuccess >= s.cfg.RetryFor/sparesPerRetryFor
-	if n != needTime && (s.isQuiet(r) || mayUseSpare) && !s.probeBackoff.until.After(s.now) {
-		s.probeFor, s.probeNeed = r, n
+	isSpareDue := s.cfg.CannotUndoCalls && s.evidence.sinceSuccess() >= s.cfg.RetryFor/sparesPerRetryFor
+	isProbeDue := s.isQuiet(r) || isSpareDue
+	isInBackoff := s.probes.backoff.until.After(s.clock.now)
+	if n != needTime && isProbeDue && !isInBackoff {
+		s.probes.request(r, n)
 	}
 	s.fetchIfOutnumbered(r, n)
-	if len(s.done) > 0 && s.reserve == nil { // concurrent calls may all have returned before this one
-		if c := s.done[len(s.done)-1]; s.takeAsReserve(c) {
-			s.done = without(s.done, c)
-			s.countPending()
+	if len(s.pending.calls) > 0 && s.reserve.record == nil { // concurrent calls may all have returned before this one
+		last := s.pending.calls[len(s.pending.calls)-1]
+		isHeldBack := s.takeAsReserve(last)
+		if isHeldBack {
+			s.pending.remove(last)
 		}
 	}
 }
 
 // isQuiet reports whether nothing has succeeded for so long that a failing record gets a probe.
 func (s *Scheduler[R]) isQuiet(failing *Record[R]) bool {
-	return s.active-s.activeAtSuccess >= max(s.cfg.RetryFor-failing.retry.inherited, s.cfg.MaxBackoff)
+	return s.evidence.sinceSuccess() >= max(s.cfg.RetryFor-failing.retry.history.inherited, s.cfg.MaxBackoff)
 }
 
-// isPeeked reports whether c probes a record that the member does not hold.
-func (c *Call[R]) isPeeked() bool { return c.Probe && len(c.records) == 0 }
-
-// startProbe reports whether it has started a probe.
+// startProbe starts a probe or a spare if one is due, and reports whether it has.
 func (s *Scheduler[R]) startProbe() bool {
-	var none R
-	if s.peeked != none && !s.stopping {
-		c := &Call[R]{Records: []R{s.peeked}, Began: s.now, Probe: true, seq: s.nextSeq(), peekedOffset: s.peekedOffset}
-		c.peekedBehind, s.peeked = s.peekedBehind, none
-		s.run(c)
+	if s.peek.hasRecord() && !s.shutdown.isActive {
+		s.startPeekedProbe()
 		return true
 	}
-	if s.repeats.isRecheckDue && !s.stopping {
+	if s.repeats.isRecheckDue && !s.shutdown.isActive {
 		return s.startRepeat()
 	}
-	failing := s.probeFor
-	if failing == nil || failing.state != queued || failing.retry == nil || !failing.retry.isSearched() || s.isDraining(failing.partition) {
-		s.probeFor = nil
+	failing := s.probes.requestedBy
+	if failing == nil || !s.stillNeedsProbe(failing) {
+		s.probes.cancelRequest()
 		return false
 	}
-	if s.cfg.isOrdered() && slices.ContainsFunc(s.running, func(c *Call[R]) bool { return c.hasPartition(failing.partition) }) {
+	if s.cfg.isOrdered() && s.calls.runsIn(failing.partition) {
 		return false // rule 1; the probe follows those calls unless one succeeds
 	}
-	s.probeFor = nil
+	s.probes.cancelRequest()
 	if s.cfg.CannotUndoCalls {
 		return s.startSpareOrRepeat(failing)
 	}
@@ -93,51 +103,49 @@ func (s *Scheduler[R]) startProbe() bool {
 	return true
 }
 
+// stillNeedsProbe reports whether a record that has requested a probe is still waiting for one.
+func (s *Scheduler[R]) stillNeedsProbe(r *Record[R]) bool {
+	mayBePoison := r.retry != nil && r.retry.isSearched()
+	return r.state == queued && mayBePoison && !s.isDraining(r.partition)
+}
+
+// mayProbeWith reports whether r can be the record of a probe now.
 func (s *Scheduler[R]) mayProbeWith(r *Record[R]) bool {
-	mustWait := r.call != nil && r.call.Alone || r.retry != nil && r.retry.notBefore.After(s.now)
-	return (r.state == queued || r.state == processed) && !mustWait && !s.lacksToken(r)
+	isAvailable := r.state == queued || r.state == processed
+	hasOwnTxn := r.call != nil && r.call.Alone
+	mustWait := r.retry != nil && r.retry.hasRetryAfter(s.clock.now)
+	return isAvailable && !hasOwnTxn && !mustWait && !s.lacksToken(r)
 }
 
 // lacksToken reports whether the probe needs a distinct record, and r has justified a dead letter already.
 func (s *Scheduler[R]) lacksToken(r *Record[R]) bool {
-	return s.probeNeed == needToken && s.tokens.isSpent(r.token)
+	return s.probes.need == needToken && s.evidence.tokens.isSpent(r.token)
 }
 
-// reserveOrPeek chooses a share group's probe. Without a reserve, it looks for a record that has not been delivered.
-func (s *Scheduler[R]) reserveOrPeek(failing *Record[R]) *Record[R] {
-	if s.reserve != nil && s.mayProbeWith(s.reserve) {
-		return s.reserve
-	}
-	if s.reserve != nil && s.lacksToken(s.reserve) {
-		s.releaseReserve() // it would wait until this member gets another record
-	}
-	s.peekBehind(failing)
-	return nil
-}
-
-func (s *Scheduler[R]) peekBehind(r *Record[R]) {
-	if !s.peeking && !slices.ContainsFunc(s.running, (*Call[R]).isPeeked) {
-		s.peeking, s.peekedBehind, s.peekedBehindID = true, r.Value, r.id()
-		s.emit(Peek[R]{Behind: r.Value})
-	}
-}
-
-// probeBehind chooses a consumer group's probe.
+// probeBehind chooses a consumer group's probe among the records behind a failing one. It returns nil if none will do.
 func (s *Scheduler[R]) probeBehind(failing *Record[R]) *Record[R] {
 	var best *Record[R]
 	bestRank := math.MaxInt
-	keys, postponed := make(map[uint64]bool), s.postponedKeys(failing.partition)
-	for r, n := failing, 0; r != nil && n <= maxProbeDistance; r = r.next {
+	seenKeys := make(map[uint64]bool)
+	postponedKeys := s.postponedKeys(failing.partition)
+	distance := 0
+	for r := failing; r != nil && distance <= maxProbeDistance; r = r.next {
 		if s.cfg.isForOther(r.Value) {
 			continue
 		}
-		n++
+		distance++
 		key, hasKey := s.cfg.Key(r.Value)
-		rank := probeRank(r, hasKey && keys[key])
-		keys[key] = keys[key] || hasKey
-		isKeyPostponed := hasKey && postponed[key]
-		if rank < bestRank && r != failing && !isKeyPostponed && !s.hasOwnTurn(r) && s.mayProbeWith(r) {
-			best, bestRank = r, rank
+		rank := probeRank(r, hasKey && seenKeys[key])
+		if hasKey {
+			seenKeys[key] = true
+		}
+		isKeyPostponed := hasKey && postponedKeys[key]
+		if r == failing || rank >= bestRank || isKeyPostponed {
+			continue
+		}
+		if !s.hasOwnTurn(r) && s.mayProbeWith(r) {
+			best = r
+			bestRank = rank
 		}
 	}
 	return best
@@ -145,14 +153,15 @@ func (s *Scheduler[R]) probeBehind(failing *Record[R]) *Record[R] {
 
 // hasOwnTurn reports whether a record behind a failing one will be dealt with even without a probe.
 func (s *Scheduler[R]) hasOwnTurn(r *Record[R]) bool {
-	switch g := r.retry; {
-	case g != nil && g.notice != nil:
+	g := r.retry
+	switch {
+	case g != nil && g.isCondemned():
 		return true
-	case r.bulk != 0 && !s.mayRunBulky(r):
+	case s.isTooBulky(r):
 		return false
-	default:
-		return r.isListed() || g != nil && g.isAlone() && !r.waits && r.state == queued
 	}
+	awaitsOwnRetry := g != nil && g.history.hasFailedAlone() && r.state == queued && !r.waits
+	return r.isListed() || awaitsOwnRetry
 }
 
 // probeRank orders the candidates for a probe; the nearest of the lowest rank is chosen. A record
@@ -161,7 +170,7 @@ func (s *Scheduler[R]) hasOwnTurn(r *Record[R]) bool {
 func probeRank[R comparable](r *Record[R], repeatsKey bool) int {
 	rank := 4 * int(r.failedProbes)
 	if r.isPostponed() {
-		rank += 4 * r.retry.postponements
+		rank += 4 * r.retry.postponement.count
 	}
 	if r.token == 0 {
 		rank += 2
@@ -172,8 +181,9 @@ func probeRank[R comparable](r *Record[R], repeatsKey bool) int {
 	return rank
 }
 
+// probeDone applies the result of a probe. A probe whose output the broker might reject first gets a trial commit.
 func (s *Scheduler[R]) probeDone(c *Call[R], res *Result[R]) {
-	s.backOff(&s.probeBackoff, searchBackoff, s.seq)
+	s.backOff(&s.probes.backoff, searchBackoff, s.clock.seq)
 	switch m := res.MarkOf(c.Records[0]); {
 	case m.Verdict == Postponed: // it is no evidence either way
 		s.fail([]*Call[R]{c}, res)
@@ -183,13 +193,19 @@ func (s *Scheduler[R]) probeDone(c *Call[R], res *Result[R]) {
 	case m.Verdict != Accept:
 		// A handler may reject a record without calling the service that is down.
 		s.probeFailed(c, m.Err, res)
-	case c.written || !s.isSuccessCertain():
-		c.Accepted, s.trials = c.Records, append(s.trials, c)
+	case s.needsTrial(c):
+		c.Accepted = c.Records
+		s.probes.addTrial(c)
 	default:
 		s.probeSucceeded(c)
 	}
 }
 
+// needsTrial reports whether only a trial commit can show that a call has succeeded: the call is in the transaction
+// already, or its output may be rejected.
+func (s *Scheduler[R]) needsTrial(c *Call[R]) bool { return c.written || !s.isSuccessCertain() }
+
+// trialDone applies the result of a trial commit, for a probe or for a candidate for the reserve.
 func (s *Scheduler[R]) trialDone(c *Call[R], outcome Outcome, res *Result[R]) {
 	switch {
 	case outcome == Succeeded && c.Probe:
@@ -206,17 +222,19 @@ func (s *Scheduler[R]) trialDone(c *Call[R], outcome Outcome, res *Result[R]) {
 	}
 }
 
+// probeSucceeded records the success of a probe as evidence, and drops its output.
 func (s *Scheduler[R]) probeSucceeded(c *Call[R]) {
-	s.noteSuccess(c.seq)
+	s.evidence.noteSuccess(c.seq)
 	switch {
 	case c.repeatsCommitted:
-		s.repeatSucceeded()
+		s.repeats.succeeded(&s.evidence)
 	case c.isPeeked():
-		s.peekTokens[c.peekedOffset] = s.tokens.renew(s.peekTokens[c.peekedOffset])
+		s.peek.renewToken(c.peekedOffset, &s.evidence.tokens)
 		s.noteProbedAhead(c)
 	}
 	for _, r := range c.records {
-		r.token, r.failedProbes = s.tokens.renew(r.token), 0
+		r.token = s.evidence.tokens.renew(r.token)
+		r.failedProbes = 0
 		if r.waits {
 			r.partition.overtaken = max(r.partition.overtaken, r.seq)
 		}
@@ -224,20 +242,22 @@ func (s *Scheduler[R]) probeSucceeded(c *Call[R]) {
 	s.undo(c)
 }
 
+// probeFailed records the failure of a probe as evidence, and reports it. It does not count against the probe's record.
 func (s *Scheduler[R]) probeFailed(c *Call[R], err error, res *Result[R]) {
 	if c.repeatsCommitted {
-		s.repeatFailed()
+		s.repeats.failed(&s.evidence, &s.clock)
 	} else {
-		s.noteFailure(new(history))
+		s.evidence.noteProbeFailure(s.clock.nextSeq())
 	}
 	for _, r := range c.records {
-		if r.token != 0 && r.failedProbes == 0 {
-			s.resets++ // it has succeeded before, so an outage has begun at some unknown time
+		hasSucceededUntilNow := r.token != 0 && r.failedProbes == 0
+		if hasSucceededUntilNow {
+			s.evidence.restartClocks()
 		}
 		r.noteFailedProbe()
 	}
 	s.undo(c)
-	f := Failure{Op: s.cfg.CallOp, Records: 1, Backoff: s.probeBackoff.until.Sub(s.now), Err: s.cfg.describe(c.Records[0], err)}
+	f := Failure{Op: s.cfg.CallOp, Records: 1, Backoff: s.probes.backoff.until.Sub(s.clock.now), Err: s.cfg.describe(c.Records[0], err)}
 	if res.Failure != nil {
 		f.Op = res.Failure.Op
 	}
@@ -249,83 +269,16 @@ func (r *Record[R]) noteFailedProbe() { r.failedProbes = min(r.failedProbes, mat
 var errOvertaken = errors.New("the record has succeeded after a probe of a later one: " +
 	"a handler that skips records up to the highest offset it has stored must check Tx.IsProbe or return Retriable errors")
 
+// reportOvertaken warns that r has succeeded after a probe of a later record.
 func (s *Scheduler[R]) reportOvertaken(r *Record[R]) {
 	r.partition.overtaken = 0
 	s.report(Failure{Op: "overtaken", Records: 1, Err: s.cfg.describe(r.Value, errOvertaken)})
 }
 
-// wantsReserve reports whether a share group needs a record in reserve, or a newer one so that the
-// current one can be committed.
-func (s *Scheduler[R]) wantsReserve() bool {
-	if !s.policy.needsReserve() || len(s.trials) > 0 || s.commit.Trial {
-		return false
-	}
-	keep := s.cfg.MaxBackoff
-	if s.reserve != nil && s.reserve.state != processed {
-		keep = max(keep, s.cfg.RetryFor) // replacing it repeats a call
-	}
-	return s.reserve == nil || s.now.Sub(s.reservedAt) >= keep
-}
-
-func (s *Scheduler[R]) isReserveCandidate(c *Call[R]) bool {
-	if len(c.records) != 1 || len(c.Accepted) != 1 || c.Alone || !s.wantsReserve() || s.tokens.isSpent(c.records[0].token) {
-		return false
-	}
-	r := c.records[0]
-	return !s.cfg.isForOther(r.Value) && (s.searched > 1 || r.retry == nil || !r.retry.isSearched())
-}
-
-// needsTrialForReserve reports whether a call's record should become the reserve, but its result
-// cannot just be held back: it is in the transaction already, or its output may be rejected.
-func (s *Scheduler[R]) needsTrialForReserve(c *Call[R]) bool {
-	return (c.written || !s.isSuccessCertain()) && (len(s.done) == 0 || !s.open) && s.isReserveCandidate(c)
-}
-
-// takeAsReserve reports whether a processed call is held back as the reserve.
-func (s *Scheduler[R]) takeAsReserve(c *Call[R]) bool {
-	if c.written || !c.counted || !s.isReserveCandidate(c) {
-		return false
-	}
-	r := c.records[0]
-	if r.token == 0 {
-		r.token = s.tokens.issue()
-	}
-	s.setReserve(r)
-	return true
-}
-
-// reservedOutput returns the bytes of output that no commit frees before the search ends.
-func (s *Scheduler[R]) reservedOutput() int64 {
-	if s.reserve == nil || s.reserve.call == nil {
-		return 0
-	}
-	return s.reserve.call.output
-}
-
-func (s *Scheduler[R]) setReserve(r *Record[R]) {
-	s.releaseReserve()
-	s.reserve, s.reservedAt = r, s.now
-}
-
-func (s *Scheduler[R]) releaseReserveIfUnneeded() {
-	if s.searched == 0 {
-		clear(s.peekTokens)
-		s.repeats = repeats[R]{}
-	}
-	if !s.policy.needsReserve() {
-		s.releaseReserve()
-	}
-}
-
-func (s *Scheduler[R]) releaseReserve() {
-	r := s.reserve
-	s.reserve = nil
-	switch {
-	case r == nil:
-	case r.state == processed:
-		r.call.tag = nil
-		s.awaitCommit(r.call, s.now)
-	default:
-		s.list(r)
+// forgetFinishedSearch drops what the probes have learned, once no record may be a poison record.
+func (s *Scheduler[R]) forgetFinishedSearch() {
+	if s.retries.searched == 0 {
+		s.peek.forgetTokens()
+		s.repeats.reset()
 	}
 }

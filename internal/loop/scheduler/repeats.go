@@ -9,25 +9,70 @@ package scheduler
 // The last resort is a record from beyond the broker's window. The group will still deliver that record, and with a
 // primary key it then looks like one more poison record, except to the worker that got [ProbedAhead]. See mayProbeAhead.
 type repeats[R comparable] struct {
-	record R      // zero if none has succeeded during the search
-	token  uint64 // of record
+	record R      // the record that the sink has written last; the zero value if none has succeeded during the search
+	token  uint64 // the token of that record
 
-	hasSucceeded  bool // some repeated call has succeeded during the search
+	hasSucceeded  bool // some repeated call has succeeded during the search, so the sink accepts repeated records
 	hasLastFailed bool // the last repeated call has failed, perhaps in an outage
-	isRecheckDue  bool // see recheckFailedRepeat
+	isRecheckDue  bool // the next call is a repeated one, to learn why the last one failed: see recheckIfFailed
 }
 
-func (r *repeats[R]) hasRecord() bool { return r.record != *new(R) }
+func (r *repeats[R]) hasRecord() bool {
+	var none R
+	return r.record != none
+}
 
-func (s *Scheduler[R]) rememberWritten(record R, token uint64) {
-	if s.cfg.CannotUndoCalls && s.searched > 0 {
-		s.repeats.record, s.repeats.token = record, token
+func (r *repeats[R]) setRecord(record R, token uint64) {
+	r.record = record
+	r.token = token
+}
+
+func (r *repeats[R]) forgetFailure() { r.hasLastFailed = false }
+
+func (r *repeats[R]) reset() { *r = repeats[R]{} }
+
+// recheckIfFailed makes a recheck due if an ordinary call has just succeeded, and the last repeated call has failed.
+//
+// Suppose that a repeated call has failed in an outage, and
+// a new record is the first to succeed. The outage would count against the failing records. Restarting their clocks here
+// would never let a quiet sink with a primary key discard a record. So the next call is a repeated one again: its success
+// reveals the outage, and its failure means a primary key.
+func (r *repeats[R]) recheckIfFailed() { r.isRecheckDue = r.hasLastFailed && !r.hasSucceeded }
+
+// succeeded records the success of a repeated call. If the one before it has failed, that was an outage.
+func (r *repeats[R]) succeeded(e *evidence) {
+	if r.hasLastFailed {
+		e.restartClocks()
+	}
+	r.token = e.tokens.renew(r.token)
+	r.hasSucceeded = true
+	r.hasLastFailed = false
+	r.isRecheckDue = false
+}
+
+// failed records the failure of a repeated call. That is an outage only if the sink is known to accept repeated records.
+func (r *repeats[R]) failed(e *evidence, clock *clock) {
+	isPrimaryKey := r.isRecheckDue
+	r.hasLastFailed = !isPrimaryKey
+	r.isRecheckDue = false
+	isOutage := r.hasSucceeded
+	if isOutage {
+		e.noteProbeFailure(clock.nextSeq())
+		e.restartClocks()
 	}
 }
 
+// rememberWritten keeps a record that a sink has written during a search, for a repeated call.
+func (s *Scheduler[R]) rememberWritten(record R, token uint64) {
+	if s.cfg.CannotUndoCalls && s.retries.searched > 0 {
+		s.repeats.setRecord(record, token)
+	}
+}
+
+// noteProbedAhead tells a sink that it has written a peeked record, and keeps that record for a repeated call.
 func (s *Scheduler[R]) noteProbedAhead(c *Call[R]) {
 	if s.cfg.CannotUndoCalls {
-		s.rememberWritten(c.Records[0], s.peekTokens[c.peekedOffset])
+		s.rememberWritten(c.Records[0], s.peek.tokens[c.peekedOffset])
 		s.emit(ProbedAhead[R]{Behind: c.peekedBehind, Offset: c.peekedOffset})
 	}
 }
@@ -35,44 +80,20 @@ func (s *Scheduler[R]) noteProbedAhead(c *Call[R]) {
 // isRepeatUsedUp reports whether a repeated call has nothing left to show. The sink is known to accept such calls, and the
 // next discard needs a record whose success has not justified one yet.
 func (s *Scheduler[R]) isRepeatUsedUp() bool {
-	return s.probeNeed == needToken && s.tokens.isSpent(s.repeats.token) && s.repeats.hasSucceeded
+	needsOtherRecord := s.probes.need == needToken && s.evidence.tokens.isSpent(s.repeats.token)
+	return s.repeats.hasSucceeded && needsOtherRecord
 }
 
-// startRepeat reports whether it has started a call.
+// startRepeat starts a repeated call if that can show anything, and reports whether it has.
 func (s *Scheduler[R]) startRepeat() bool {
 	if !s.repeats.hasRecord() || s.isRepeatUsedUp() {
 		return false
 	}
-	s.run(&Call[R]{Records: []R{s.repeats.record}, Began: s.now, Probe: true, Repeat: true, seq: s.nextSeq(), repeatsCommitted: true})
+	s.run(&Call[R]{Records: []R{s.repeats.record}, Began: s.clock.now, Probe: true, Repeat: true, seq: s.clock.nextSeq(), repeatsCommitted: true})
 	return true
 }
 
-// recheckFailedRepeat follows the success of an ordinary call. Suppose that a repeated call has failed in an outage, and
-// a new record is the first to succeed. The outage would count against the failing records. Restarting their clocks here
-// would never let a quiet sink with a primary key discard a record. So the next call is a repeated one again: its success
-// reveals the outage, and its failure means a primary key.
-func (s *Scheduler[R]) recheckFailedRepeat() {
-	s.repeats.isRecheckDue = s.repeats.hasLastFailed && !s.repeats.hasSucceeded
-}
-
-func (s *Scheduler[R]) repeatSucceeded() {
-	r := &s.repeats
-	if r.hasLastFailed {
-		s.resets++ // an outage has begun at some unknown time
-	}
-	r.token = s.tokens.renew(r.token)
-	r.hasSucceeded, r.hasLastFailed, r.isRecheckDue = true, false, false
-}
-
-func (s *Scheduler[R]) repeatFailed() {
-	isPrimaryKey := s.repeats.isRecheckDue
-	s.repeats.hasLastFailed, s.repeats.isRecheckDue = !isPrimaryKey, false
-	if isOutage := s.repeats.hasSucceeded; isOutage {
-		s.noteFailure(new(history))
-		s.resets++
-	}
-}
-
+// peekIfRepeatIsNoHelp looks for a record beyond the window, unless a repeated call may give a failing record what it needs.
 func (s *Scheduler[R]) peekIfRepeatIsNoHelp(failing *Record[R]) {
 	if !s.repeats.hasRecord() || s.repeats.hasLastFailed || s.isRepeatUsedUp() {
 		s.peekBehind(failing.partition.head)
@@ -88,17 +109,17 @@ func (s *Scheduler[R]) mayProbeAhead() bool {
 	if s.repeats.hasSucceeded {
 		return true
 	}
-	isForFurtherToken := s.probeNeed == needToken && s.repeats.hasRecord()
+	isForFurtherToken := s.probes.need == needToken && s.repeats.hasRecord()
 	return len(s.spares.records) == 0 && !isForFurtherToken
 }
 
 // dropForbiddenPeek drops a peeked record that the sink must not get, and reports [WindowIsFull] instead. The record shows
 // that the partition reaches beyond the window.
 func (s *Scheduler[R]) dropForbiddenPeek() {
-	var none R
-	if !s.cfg.CannotUndoCalls || s.peeked == none || s.mayProbeAhead() {
+	hasSinkPeeked := s.cfg.CannotUndoCalls && s.peek.hasRecord()
+	if !hasSinkPeeked || s.mayProbeAhead() {
 		return
 	}
-	s.peeked = none
-	s.emit(WindowIsFull{Partition: s.peekedBehindID.partition, Offset: s.peekedBehindID.offset})
+	s.peek.dropRecord()
+	s.emit(WindowIsFull{Partition: s.peek.behindID.partition, Offset: s.peek.behindID.offset})
 }

@@ -9,18 +9,21 @@ import (
 // [deliveries].
 type sharePolicy[R comparable] struct{ s *Scheduler[R] }
 
-func (sp sharePolicy[R]) room() int64 {
+func (sp sharePolicy[R]) freeBytes() int64 {
 	s := sp.s
-	isIdle := len(s.running) == 0 && s.commitAt.IsZero() && s.operation == opNone
-	if s.queued < minBuffered && s.bytes >= s.cfg.MaxBytes && isIdle {
+	isFullWithOneRecord := s.queued < minBuffered && s.buffer.bytes >= s.cfg.MaxBytes
+	isIdle := len(s.calls.running) == 0 && !s.pending.isScheduled() && s.destination.operation == opNone
+	if isFullWithOneRecord && isIdle {
 		return 1 // a failing record needs another to be compared with
 	}
-	return s.cfg.MaxBytes - s.bytes
+	return s.cfg.MaxBytes - s.buffer.bytes
 }
 
-func (sp sharePolicy[R]) fetchLimit() int {
+// recordsToFetch also chooses the partitions that the fetch skips.
+func (sp sharePolicy[R]) recordsToFetch() int {
 	s := sp.s
-	if s.chooseSkips(); !s.mayFetch() {
+	s.chooseSkips()
+	if !s.mayFetch() {
 		return 0
 	}
 	hasRecordNearLimit := s.hasSolo() || len(s.deliveries.kept) > 0
@@ -37,19 +40,21 @@ func (sp sharePolicy[R]) fetchLimit() int {
 }
 
 func (sp sharePolicy[R]) planFetch(records int) Fetch {
-	return sp.s.limitLocks(Fetch{Records: records, Bytes: sp.room(), Skip: slices.Clone(sp.s.skipped)})
+	s := sp.s
+	return s.limitLocks(Fetch{Records: records, Bytes: sp.freeBytes(), Skip: slices.Clone(s.skips.partitions)})
 }
 
-// cancelsFetch keeps records from being locked while they cannot be processed.
-func (sp sharePolicy[R]) cancelsFetch(limit int) bool {
+// mustCancelFetch keeps records from being locked while they cannot be processed.
+func (sp sharePolicy[R]) mustCancelFetch(records int) bool {
 	s := sp.s
-	isOutdated, cannotCall := !slices.Equal(s.skipped, s.fetchSkips), limit == 0 && s.cfg.isSerial()
-	return isOutdated || cannotCall || s.wantsNoRecords()
+	haveSkipsChanged := !slices.Equal(s.skips.partitions, s.fetch.skipped)
+	cannotCall := records == 0 && s.cfg.isSerial()
+	return haveSkipsChanged || cannotCall || s.wantsNoRecords()
 }
 
-func (sp sharePolicy[R]) receive(e Fetched[R]) {
+func (sp sharePolicy[R]) placeFetched(e Fetched[R]) {
 	s := sp.s
-	s.staleChecks = 0
+	s.congestion.noteTurnover()
 	for _, b := range e.Batches {
 		p := s.byID[b.Partition]
 		if p == nil && len(b.Records) > 0 {
@@ -59,53 +64,58 @@ func (sp sharePolicy[R]) receive(e Fetched[R]) {
 			s.takeBatch(p, b)
 		}
 	}
-	s.noteDeliveries(e.Batches)
+	s.deliveries.noteBatches(e.Batches, s.cfg.KeepsNearLimit)
 	if len(e.Batches) > 0 {
-		s.spares.mustChoose, s.extraFetch.from = true, nil
+		s.spares.invalidate()
+		s.extraFetch.end()
 	}
 }
 
-func (sp sharePolicy[R]) beforeCalls() {
-	sp.s.regulateSolo()
-	sp.s.cancelUnneededExtraFetch()
-	sp.s.regulateSpares()
-	sp.s.releaseIfPaused()
+func (sp sharePolicy[R]) supplyCalls() {
+	s := sp.s
+	s.regulateSolo()
+	s.cancelUnneededExtraFetch()
+	s.regulateSpares()
+	s.releaseIfPaused()
 }
 
-func (sharePolicy[R]) afterCalls()                {}
-func (sharePolicy[R]) congestionChecked()         {}
-func (sharePolicy[R]) recordFailed(*partition[R]) {}
+// A share group has neither arrivals nor quotas.
 
-func (sp sharePolicy[R]) emptied(p *partition[R]) { sp.s.forget(p) }
+func (sharePolicy[R]) resupplyCalls()                      {}
+func (sharePolicy[R]) redivideBuffer()                     {}
+func (sharePolicy[R]) limitFailingPartition(*partition[R]) {}
+
+func (sharePolicy[R]) keepsEmptyPartitions() bool { return false }
 
 // mayStartCall never lets a serial call get a transaction ahead, since nothing has been fetched for it.
 func (sp sharePolicy[R]) mayStartCall() bool {
 	s := sp.s
 	if s.cfg.isSerial() {
-		return s.operation == opNone
+		return s.destination.operation == opNone
 	}
-	return s.output-s.reservedOutput() <= s.cfg.MaxBytes/2
+	return s.buffer.output-s.reserve.output() <= s.cfg.MaxBytes/2
 }
 
-// endsCall keeps a failing partition's records from failing those of another. A few seconds of work are no backlog, so
+// endsCallBefore keeps a failing partition's records from failing those of another. A few seconds of work are no backlog, so
 // no call is short.
-func (sp sharePolicy[R]) endsCall(first, next *partition[R], _ time.Duration) (ends, isShort bool) {
+func (sp sharePolicy[R]) endsCallBefore(first, next *partition[R], _ time.Duration) (ends, isShort bool) {
 	return sp.s.keepsFailing(first) != sp.s.keepsFailing(next), false
 }
 
-func (sp sharePolicy[R]) measureCall(c *Call[R], res Result[R]) { sp.s.sizeFetches(c, &res) }
+func (sp sharePolicy[R]) resizeFetches(c *Call[R], res Result[R]) { sp.s.resizeFetches(c, &res) }
 
-// expelStuckCalls stops renewing their locks.
+// expelStuckCalls stops renewing the locks of the stuck calls' records.
 func (sp sharePolicy[R]) expelStuckCalls() {
 	s := sp.s
-	for _, c := range s.running {
+	for _, c := range s.calls.running {
 		if !c.overdue {
 			break
 		}
 		if c.expelled || !s.isStuck(c) {
 			continue
 		}
-		if c.expelled = true; len(c.records) > 0 {
+		c.expelled = true
+		if len(c.records) > 0 {
 			s.emit(Surrender[R]{Records: c.Records})
 		}
 	}
@@ -121,46 +131,46 @@ func (sp sharePolicy[R]) needsReserve() bool {
 
 // needsEvidence reports whether a share group must keep a record that can show whether others succeed.
 func (s *Scheduler[R]) needsEvidence() bool {
-	isSearching := s.searched > 0 && s.cfg.Retry == Search
-	return isSearching && !s.paused && !s.stopping
+	isSearching := s.retries.searched > 0 && s.cfg.Retry == Search
+	return isSearching && !s.pause.isActive && !s.shutdown.isActive
 }
 
-// forgetChargeAfter is how long a released record may take to return. The member never learns that another has
+// maxRedeliveryTime is how long a released record may take to return. The member never learns that another has
 // finished it.
-const forgetChargeAfter = 5 * time.Minute
+const maxRedeliveryTime = 5 * time.Minute
 
-func (sp sharePolicy[R]) mayGetAgain(_ PartitionID, seenAt time.Time) bool {
-	return sp.s.now.Sub(seenAt) <= forgetChargeAfter
+func (sp sharePolicy[R]) mayGetRecordAgain(_ PartitionID, seenAt time.Time) bool {
+	return sp.s.clock.now.Sub(seenAt) <= maxRedeliveryTime
 }
 
-func (sharePolicy[R]) prepareOperation() {}
+func (sharePolicy[R]) scheduleTransactions() {}
 
-func (sharePolicy[R]) commitOf(calls []*Call[R]) Commit[R] { return Commit[R]{Calls: calls} }
+func (sharePolicy[R]) buildCommit(calls []*Call[R]) Commit[R] { return Commit[R]{Calls: calls} }
 
-func (sp sharePolicy[R]) commitFailed(commit Commit[R], _ Outcome, res Result[R]) {
+func (sp sharePolicy[R]) undoFailedCommit(commit Commit[R], _ Outcome, res Result[R]) {
 	s := sp.s
-	s.batch.followsAbort = res.Mark.Verdict == Requeue
-	s.stopKeeping(commit.Calls, &res)
+	s.batch.noteFailedCommit(res.Mark.Verdict)
+	s.deliveries.stopKeeping(commit.Calls, &res)
 	s.fail(commit.Calls, &res)
 	s.undoAllIfEnding(&res)
 }
 
-func (sharePolicy[R]) beginStop() {}
+func (sharePolicy[R]) refreshesOffsetsAtStop() bool { return false }
 
-// releaseAll gives the group all records back, including those that the source has fetched and not yet returned.
-func (sp sharePolicy[R]) releaseAll() bool {
+// releaseBeforeExit gives the group all records back, including those that the source has fetched and not yet returned.
+func (sp sharePolicy[R]) releaseBeforeExit() bool {
 	s := sp.s
 	switch {
-	case s.fetching:
+	case s.fetch.isRunning:
 		return false
-	case !s.hasDrainedSource:
-		s.hasDrainedSource = true
+	case !s.shutdown.hasDrainedSource:
+		s.shutdown.noteSourceDrained()
 		s.startDrainFetch()
 		return false
 	case s.queued == 0:
 		return true
 	}
 	s.checkLocks(func(R) Lock { return Expiring })
-	s.startOperation(true)
+	s.startOperation(afterCalls)
 	return false
 }

@@ -16,8 +16,7 @@ import "slices"
 // With [Postpone] nothing is skipped, because a failure there means that the destination is down.
 type skips struct {
 	isIsolating bool          // some partition keeps failing
-	skipped     []PartitionID // by the next fetch
-	fetchSkips  []PartitionID // of the fetch in progress
+	partitions  []PartitionID // the partitions that the next fetch skips
 }
 
 const (
@@ -29,31 +28,46 @@ const (
 	maxLocks = 10_000
 )
 
+// restart begins a new choice, in which no partition is skipped yet.
+func (sk *skips) restart(isIsolating bool) {
+	sk.isIsolating = isIsolating
+	sk.partitions = sk.partitions[:0]
+}
+
+func (sk *skips) add(id PartitionID) { sk.partitions = append(sk.partitions, id) }
+
+// chooseSkips decides which partitions the next fetch skips.
 func (s *Scheduler[R]) chooseSkips() {
-	s.skipped = s.skipped[:0]
-	s.isIsolating = s.failing > 0 && slices.ContainsFunc(s.partitions, s.keepsFailing)
-	if !s.isIsolating {
+	isIsolating := s.retries.failing > 0 && slices.ContainsFunc(s.partitions, s.keepsFailing)
+	s.skips.restart(isIsolating)
+	if !isIsolating {
 		return
 	}
 	for _, p := range s.partitions {
 		if s.isSkipped(p) {
-			s.skipped = append(s.skipped, p.id)
+			s.skips.add(p.id)
 		}
 	}
 }
 
+// isSkipped reports whether fetches must leave out p now.
 func (s *Scheduler[R]) isSkipped(p *partition[R]) bool {
-	switch {
-	case !s.isIsolating, s.extraFetch.from == p:
+	if !s.skips.isIsolating || s.extraFetch.from == p {
 		return false
-	case p.failing >= manyFailing && s.hasManyLocks(), s.isFullOfPostponed(p):
+	}
+	hasManyFailing := p.failing >= manyFailing
+	hasFreshRecords := p.freshRecords(s.cfg.Ordering) > 0
+	doNewRecordsSucceed := p.brakes.backoff.failures == 0
+	switch {
+	case hasManyFailing && s.hasManyLocks(), s.isFullOfPostponed(p):
 		return true
 	case !s.keepsFailing(p):
 		return false
-	case p.failing < manyFailing && p.backoff.failures == 0: // its new records succeed
-		return s.freshIn(p) > 0 && s.isBraked(p, fresh)
+	case !hasManyFailing && doNewRecordsSucceed:
+		return hasFreshRecords && s.isBraked(p, fresh)
 	}
-	return s.freshIn(p) > 0 || s.holds(&p.backoff) || s.cfg.isSerial() && p.running > 0
+	hasSerialCall := s.cfg.isSerial() && p.turns.running > 0
+	return hasFreshRecords || s.isBackingOff(&p.brakes.backoff) || hasSerialCall
 }
 
 // keepsFailing reports whether a share partition's oldest failing record has failed for congestedAfter.
@@ -63,28 +77,29 @@ func (s *Scheduler[R]) keepsFailing(p *partition[R]) bool {
 	}
 	for r := p.head; r != nil; r = r.next {
 		if r.retry != nil {
-			return s.isFullOfPostponed(p) || s.hasCome(r.retry.since.Add(congestedAfter))
+			return s.isFullOfPostponed(p) || s.clock.hasCome(r.retry.since.Add(congestedAfter))
 		}
 	}
 	return false
 }
 
+// hasManyLocks reports whether the member has reached maxQueuedLocks.
 func (s *Scheduler[R]) hasManyLocks() bool {
-	return max(s.queued, s.failing) >= max(maxQueuedLocks, s.cfg.Concurrency)
+	return max(s.queued, s.retries.failing) >= max(maxQueuedLocks, s.cfg.Concurrency)
 }
 
 // mayLockMore reports whether a share group's waiting records and backoff allow a fetch.
 func (s *Scheduler[R]) mayLockMore() bool {
-	if s.isIsolating {
+	if s.skips.isIsolating {
 		return s.queued < max(maxLocks, s.cfg.Concurrency)
 	}
-	return s.queued < max(maxQueuedLocks, s.cfg.Concurrency, s.batchSize()) && !s.holds(&s.backoff)
+	return s.queued < max(maxQueuedLocks, s.cfg.Concurrency, s.batchSize()) && !s.isBackingOff(&s.brakes.backoff)
 }
 
 // runsSkipped reports whether the serial call is for a skipped partition. Slow failing calls may follow
 // each other without a break, so a fetch cannot wait for one.
 func (s *Scheduler[R]) runsSkipped() bool {
-	return slices.ContainsFunc(s.running, func(c *Call[R]) bool {
+	return slices.ContainsFunc(s.calls.running, func(c *Call[R]) bool {
 		return len(c.records) > 0 && !c.overdue && s.isSkipped(c.records[0].partition)
 	})
 }

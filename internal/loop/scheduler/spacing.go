@@ -15,8 +15,8 @@ import (
 // enough ago, during a drain, if the buffer is full, or if a retry or a dead letter needs the next transaction.
 type spacing[R comparable] struct {
 	lastAt   time.Time // when a transaction last took calls with table writes
-	waiting  int       // processed calls with table writes that no transaction has taken
-	isWaived bool      // for the next commit
+	waiting  int       // how many processed calls have table writes that no transaction has taken
+	isWaived bool      // the next commit does not wait
 }
 
 // add counts a processed call that has written to the table.
@@ -54,23 +54,22 @@ func (sp *spacing[R]) endWaiver() { sp.isWaived = false }
 func (s *Scheduler[R]) spacingAllowsCommit() bool {
 	sp := &s.spacing
 	writesNothing := sp.waiting == 0
-	return writesNothing || sp.isWaived || s.hasCome(sp.lastAt.Add(s.cfg.TableSpacing)) || s.waitsForBuffer()
+	return writesNothing || sp.isWaived || s.clock.hasCome(sp.lastAt.Add(s.cfg.TableSpacing)) || s.waitsForBuffer()
 }
 
 // waitsForBuffer reports whether calls are held up because processed records take the room that they need.
 func (s *Scheduler[R]) waitsForBuffer() bool {
-	outputIsFull := s.output > s.cfg.MaxBytes/2 || len(s.needRoom) > 0
+	outputIsFull := s.buffer.output > s.cfg.MaxBytes/2 || len(s.outputRoom.waiting) > 0
 	if outputIsFull {
 		return true
 	}
-	hasIdleCalls := len(s.running) < s.cfg.Concurrency
-	inputIsFull := s.policy.room() <= 0 || slices.ContainsFunc(s.quota.watched, s.commitFreesQuota)
+	hasIdleCalls := len(s.calls.running) < s.cfg.Concurrency
+	inputIsFull := s.policy.freeBytes() <= 0 || slices.ContainsFunc(s.quota.watched, s.commitFreesQuota)
 	return hasIdleCalls && inputIsFull
 }
 
 // commitFreesQuota reports whether a partition is at its quota, and a commit would take records out of it.
 func (s *Scheduler[R]) commitFreesQuota(p *partition[R]) bool {
-	hasProcessedPrefix := p.head != nil && p.head.state == processed
-	hasResultsPastGaps := s.commitsPastGaps(p) && p.hasResults
-	return p.isAtQuota && (hasProcessedPrefix || hasResultsPastGaps)
+	hasResultsPastGaps := s.commitsPastGaps(p) && p.gaps.hasResults
+	return p.quota.isReached && (p.startsWithProcessed() || hasResultsPastGaps)
 }

@@ -18,15 +18,17 @@ import (
 // The spares may be poison records too, as in a long run of them. A sink that needs a success therefore also makes an
 // [extraFetch].
 type spares[R comparable] struct {
-	records    []*Record[R]
-	mustChoose bool // the search has begun, or records have arrived, since the last choice
+	records []*Record[R] // the records that are held back
+	isValid bool         // the spares were chosen during this search, and no records have arrived since
 
-	startedFor   *Record[R] // the failing record that needed the last spare
-	lastFailed   *Record[R] // nil if no spare has failed since the last success
-	isRepeatNext bool       // see spareFailed
+	startedFor *Record[R] // the failing record that needed the last spare
+	lastFailed *Record[R] // the last spare that has failed; nil if none has since the last success
+	// isRepeatNext means that all spares have failed, so the next search for a success turns to [repeats].
+	isRepeatNext bool
 }
 
 const (
+	// maxSpares is how many records a sink holds back.
 	maxSpares = 16
 	// spareDistance is how many offsets a spare must be past its partition's oldest record. So no record of a quiet topic
 	// is held back, and even a window of 100 records has room for all spares.
@@ -35,6 +37,57 @@ const (
 	// follows within milliseconds. If each failure could start a spare, all spares would be gone within a second.
 	sparesPerRetryFor = 4
 )
+
+// invalidate has the spares chosen again, because newer records have arrived.
+func (sp *spares[R]) invalidate() { sp.isValid = false }
+
+func (sp *spares[R]) noteChosen() { sp.isValid = true }
+
+// reset forgets the search. The records must have been let go before.
+func (sp *spares[R]) reset() { *sp = spares[R]{} }
+
+func (sp *spares[R]) set(recs []*Record[R]) { sp.records = recs }
+
+// best returns the newest of the spares that have failed least often, or nil.
+func (sp *spares[R]) best() (best *Record[R]) {
+	for _, r := range sp.records {
+		if best == nil || r.failedProbes <= best.failedProbes {
+			best = r
+		}
+	}
+	return best
+}
+
+// take removes a spare whose call is about to start for a failing record.
+func (sp *spares[R]) take(r, failing *Record[R]) {
+	sp.startedFor = failing
+	sp.records = without(sp.records, r)
+	r.isSpare = false
+}
+
+// noteFailure records the failure of r, which must be one of the spares again. It reports whether all spares have failed.
+func (sp *spares[R]) noteFailure(r *Record[R]) (haveAllFailed bool) {
+	sp.lastFailed = r
+	haveAllFailed = sp.best().failedProbes > 0
+	if haveAllFailed {
+		sp.isRepeatNext = true
+	}
+	return haveAllFailed
+}
+
+// takeLastFailed returns lastFailed, and clears it.
+func (sp *spares[R]) takeLastFailed() *Record[R] {
+	failed := sp.lastFailed
+	sp.lastFailed = nil
+	return failed
+}
+
+// takeRepeatNext returns isRepeatNext, and clears it.
+func (sp *spares[R]) takeRepeatNext() bool {
+	isRepeatNext := sp.isRepeatNext
+	sp.isRepeatNext = false
+	return isRepeatNext
+}
 
 // regulateSpares replaces the spares with newer records, and lets them all run when the search is over.
 func (s *Scheduler[R]) regulateSpares() {
@@ -45,16 +98,17 @@ func (s *Scheduler[R]) regulateSpares() {
 	if slices.ContainsFunc(s.spares.records, hasLostLock) {
 		s.setSpares(slices.DeleteFunc(slices.Clone(s.spares.records), hasLostLock))
 	}
-	if s.spares.mustChoose && s.needsEvidence() {
-		s.spares.mustChoose = false
+	if !s.spares.isValid && s.needsEvidence() {
+		s.spares.noteChosen()
 		s.setSpares(s.newestCandidates())
 	}
-	if !s.needsEvidence() {
+	if !s.needsEvidence() { // the choice above may have ended the search
 		s.setSpares(nil)
-		s.spares = spares[R]{mustChoose: true}
+		s.spares.reset()
 	}
 }
 
+// newestCandidates returns the records that should be the spares now: the newest of the partitions with a failing record.
 func (s *Scheduler[R]) newestCandidates() (recs []*Record[R]) {
 	if len(s.deliveries.nearLimit) > 0 { // those run alone, and before all others
 		return s.spares.records
@@ -74,10 +128,11 @@ func (s *Scheduler[R]) newestCandidates() (recs []*Record[R]) {
 }
 
 func (s *Scheduler[R]) mayBeSpare(r *Record[R]) bool {
-	mayBeGood := r.retry == nil || r.retry.notice == nil && !r.retry.isAlone()
-	return r.state == queued && mayBeGood && !s.cfg.isForOther(r.Value)
+	isKnownToFail := r.retry != nil && (r.retry.isCondemned() || r.retry.history.hasFailedAlone())
+	return r.state == queued && !isKnownToFail && !s.cfg.isForOther(r.Value)
 }
 
+// setSpares holds back recs, and lets the other spares run.
 func (s *Scheduler[R]) setSpares(recs []*Record[R]) {
 	for _, r := range s.spares.records {
 		if !slices.Contains(recs, r) {
@@ -89,15 +144,14 @@ func (s *Scheduler[R]) setSpares(recs []*Record[R]) {
 		r.isSpare = true
 		s.setRetry(r, nil) // or the spares alone would keep the search going
 	}
-	s.spares.records = recs
+	s.spares.set(recs)
 }
 
 // startSpareOrRepeat seeks a success for a failing record, and reports whether it has started a call.
 func (s *Scheduler[R]) startSpareOrRepeat(failing *Record[R]) bool {
 	expectsRecords := s.requestExtraFetch(failing.partition)
-	haveAllSparesFailed := s.spares.isRepeatNext
-	s.spares.isRepeatNext = false
-	if spare := s.bestSpare(); spare != nil && !haveAllSparesFailed {
+	haveAllSparesFailed := s.spares.takeRepeatNext()
+	if spare := s.spares.best(); spare != nil && !haveAllSparesFailed {
 		s.startSpare(spare, failing)
 		return true
 	}
@@ -110,52 +164,45 @@ func (s *Scheduler[R]) startSpareOrRepeat(failing *Record[R]) bool {
 	return s.startRepeat()
 }
 
-// bestSpare returns the newest of the spares that have failed least often, or nil.
-func (s *Scheduler[R]) bestSpare() (best *Record[R]) {
-	for _, r := range s.spares.records {
-		if best == nil || r.failedProbes <= best.failedProbes {
-			best = r
-		}
-	}
-	return best
-}
-
+// startSpare runs the spare r, because a failing record needs a success.
 func (s *Scheduler[R]) startSpare(r, failing *Record[R]) {
-	s.spares.startedFor = failing
-	r.isSpare, s.spares.records = false, without(s.spares.records, r)
+	s.spares.take(r, failing)
 	s.setState(r, running)
 	c := s.newCall([]*Record[R]{r})
-	c.hasSpare, c.tag = true, new(retry[R]) // a failed Flush must concern only the spare
+	c.hasSpare = true
+	c.tag = new(retry[R]) // a failed Flush must concern only the spare
 	s.run(c)
 }
 
-// settleFailedSpare follows the success of any record. It restarts the clocks if a spare has failed since the success
-// before, because an outage may have begun at some unknown time. The failure alone must not restart them: a sink whose
+// settleFailedSpare restarts the clocks when a record succeeds and a spare has failed since the success before, because
+// an outage may have begun at some unknown time. The failure alone must not restart them: a sink whose
 // spares are all poison records would never finish its search.
 //
 // The spare becomes an ordinary record. If it is a poison record, it would otherwise restart the clocks again and again.
 func (s *Scheduler[R]) settleFailedSpare() {
-	failed := s.spares.lastFailed
+	failed := s.spares.takeLastFailed()
 	if failed == nil {
 		return
 	}
-	s.resets++
-	s.spares.lastFailed = nil
-	s.repeats.hasLastFailed = false // a recheck could only restart the clocks too, and would write a record twice
+	s.evidence.restartClocks()
+	s.repeats.forgetFailure() // a recheck could only restart the clocks too, and would write a record twice
 	s.setSpares(without(slices.Clone(s.spares.records), failed))
 }
 
-// spareFailed turns to [repeats] once all spares have failed. It does so without a backoff. Otherwise an outage could end
+// spareFailed holds back a spare again whose call has failed, and reports the failure.
+//
+// Once all spares have failed, the sink turns to [repeats]. It does so without a backoff. Otherwise an outage could end
 // in between, and the sink would write a record twice although a spare would have succeeded.
 func (s *Scheduler[R]) spareFailed(r *Record[R], f Failure) {
-	s.noteFailure(new(history))
+	s.evidence.noteProbeFailure(s.clock.nextSeq())
 	r.noteFailedProbe()
-	s.spares.lastFailed = r
 	s.setSpares(append(slices.Clone(s.spares.records), r))
-	if s.bestSpare().failedProbes > 0 {
-		s.probeFor, s.spares.isRepeatNext = s.spares.startedFor, true
+	haveAllFailed := s.spares.noteFailure(r)
+	if haveAllFailed {
+		s.probes.requestAgain(s.spares.startedFor)
 	}
-	f.Records, f.Err = 1, s.cfg.describe(r.Value, f.Err)
-	f.Backoff = s.backOff(&s.probeBackoff, searchBackoff, s.seq)
+	f.Records = 1
+	f.Err = s.cfg.describe(r.Value, f.Err)
+	f.Backoff = s.backOff(&s.probes.backoff, searchBackoff, s.clock.seq)
 	s.report(f)
 }

@@ -28,7 +28,7 @@ type PartitionStatus struct {
 	BlockedSince time.Time
 	// Postponed means that the application has postponed that record.
 	Postponed bool
-	// FetchPaused means that the partition has its share of the buffer, or waits for its turn to be fetched.
+	// FetchPaused means that the partition is at its quota, or waits for its turn to be fetched.
 	FetchPaused bool
 }
 
@@ -37,32 +37,27 @@ const errorLinger = 5 * time.Second
 
 // Status returns the state at the given time.
 func (s *Scheduler[R]) Status(now time.Time) Status {
-	st := Status{Err: s.stopErr(now), LastCommit: s.lastCommit, Running: len(s.running), Bytes: s.bytes}
-	if len(s.running) > 0 && s.cfg.CallTimeout > 0 {
-		c := s.running[0]
-		st.Stuck = now.Sub(c.Began) >= s.cfg.CallTimeout+ExpelAfter && c != s.joining && !c.written
+	st := Status{Err: s.memberErr(now), LastCommit: s.destination.lastCommit, Running: len(s.calls.running), Bytes: s.buffer.bytes}
+	if len(s.calls.running) > 0 && s.cfg.CallTimeout > 0 {
+		oldest := s.calls.running[0]
+		mayWaitForBroker := oldest == s.calls.joining || oldest.written
+		st.Stuck = now.Sub(oldest.Began) >= s.cfg.CallTimeout+ExpelAfter && !mayWaitForBroker
 	}
-	var blocked *Record[R]
+	var longestFailing *Record[R]
 	var overflowing *partition[R]
 	for _, p := range s.partitions {
-		ps := PartitionStatus{Partition: p.id, Offset: p.next.Offset, FetchPaused: !p.isRestoring && (p.isAtQuota || p.gate != gateOpen)}
 		oldest, failing := s.oldestOf(p)
-		if oldest != nil {
-			ps.Offset, ps.Postponed = oldest.Offset, oldest.isPostponed()
+		st.Partitions = append(st.Partitions, p.status(oldest))
+		if failing != nil && (longestFailing == nil || failing.retry.since.Before(longestFailing.retry.since)) {
+			longestFailing = failing
 		}
-		if oldest != nil && oldest.hasFailed() {
-			ps.BlockedSince = oldest.retry.since
-		}
-		if failing != nil && (blocked == nil || failing.retry.since.Before(blocked.retry.since)) {
-			blocked = failing
-		}
-		if overflowing == nil && p.overflows && p.head != nil {
+		if overflowing == nil && p.gaps.overflows && p.head != nil {
 			overflowing = p
 		}
-		st.Partitions = append(st.Partitions, ps)
 	}
-	if st.Err == nil && blocked != nil {
-		if st.Err = s.cfg.describe(blocked.Value, *blocked.cause); blocked.partition.overflows {
+	if st.Err == nil && longestFailing != nil {
+		st.Err = s.cfg.describe(longestFailing.Value, *longestFailing.cause)
+		if longestFailing.partition.gaps.overflows {
 			st.Err = fmt.Errorf("%w; %w", st.Err, errOverflow)
 		}
 	}
@@ -72,18 +67,33 @@ func (s *Scheduler[R]) Status(now time.Time) Status {
 	return st
 }
 
-// stopErr returns why all partitions may be held up.
-func (s *Scheduler[R]) stopErr(now time.Time) error {
+// status returns the progress of p, whose record with the lowest offset is oldest. That is nil if p has no records.
+func (p *partition[R]) status(oldest *Record[R]) PartitionStatus {
+	isHeldBack := p.quota.isReached || p.admission.mode != fetching
+	ps := PartitionStatus{Partition: p.id, Offset: p.next.Offset, FetchPaused: isHeldBack && !p.isRestoring}
+	if oldest == nil {
+		return ps
+	}
+	ps.Offset = oldest.Offset
+	ps.Postponed = oldest.isPostponed()
+	if oldest.hasFailed() {
+		ps.BlockedSince = oldest.retry.since
+	}
+	return ps
+}
+
+// memberErr returns why all partitions may be held up.
+func (s *Scheduler[R]) memberErr(now time.Time) error {
 	isCurrent := func(t throttle) bool { return now.Before(t.until.Add(errorLinger)) }
 	switch {
-	case s.stalled:
+	case s.destination.isStalled:
 		return s.stallErr(now)
-	case len(s.running) > 0 && s.running[0].overdue:
-		return s.overdueErr(s.running[0])
-	case s.commitErr != nil && (isCurrent(s.commitBackoff) || s.bytes > 0):
-		return s.commitErr
-	case s.fetchErr != nil && isCurrent(s.fetchBackoff):
-		return s.fetchErr
+	case len(s.calls.running) > 0 && s.calls.running[0].overdue:
+		return s.overdueErr(s.calls.running[0])
+	case s.destination.err != nil && (isCurrent(s.destination.backoff) || s.buffer.bytes > 0):
+		return s.destination.err
+	case s.fetch.err != nil && isCurrent(s.fetch.backoff):
+		return s.fetch.err
 	}
 	return nil
 }
@@ -94,10 +104,14 @@ func (s *Scheduler[R]) oldestOf(p *partition[R]) (oldest, failing *Record[R]) {
 		if oldest == nil || r.Offset < oldest.Offset {
 			oldest = r
 		}
-		if r.hasFailed() && (failing == nil || r.retry.isAlone() && !failing.retry.isAlone()) {
+		// A record that has failed alone is a better explanation than one that has only failed in a batch.
+		if r.hasFailed() && (failing == nil || r.retry.history.hasFailedAlone() && !failing.retry.history.hasFailedAlone()) {
 			failing = r
 		}
-		if s.cfg.isOrdered() && (s.cfg.FitsGaps == nil && !p.head.isPostponed() || !p.hasFailures() || failing != nil) {
+		// In a consumer group the head is the oldest, so the loop continues only to find a failing record.
+		onlyHeadMatters := s.cfg.FitsGaps == nil && !p.head.isPostponed()
+		seeksFailing := !onlyHeadMatters && p.hasFailures() && failing == nil
+		if s.cfg.isOrdered() && !seeksFailing {
 			break
 		}
 	}

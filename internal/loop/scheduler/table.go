@@ -7,20 +7,23 @@ import (
 
 // A table needs little from the scheduler, because the order of records already fits it: see package store.
 
-// awaitRestore notes what the source has done: it assigns a partition with a table paused, so that no fetch can come first.
+// awaitRestore holds back a new partition until [Restored]. The source has assigned it paused, so that no fetch can come first.
 func (s *Scheduler[R]) awaitRestore(p *partition[R]) {
-	p.isRestoring, p.gate = true, gateShut
-	s.admission.closed++
+	p.isRestoring = true
+	s.admission.noteAssignedPaused(p)
 }
 
+// restored lets a partition be fetched, called and committed.
 func (s *Scheduler[R]) restored(e Restored) {
 	p := s.byID[e.Partition]
 	if p == nil {
 		return
 	}
-	p.isRestoring, s.admission.isSettled = false, false
+	p.isRestoring = false
+	s.admission.invalidate()
 	if e.Refresh {
-		p.committedAt, s.refreshing = time.Time{}, true
+		p.committedAt = time.Time{} // so that the refresh includes it
+		s.refresh.setPending(true)
 	}
 	s.scheduleMarkers(p)
 	s.unpark()
@@ -35,7 +38,8 @@ func (s *Scheduler[R]) offsetsAhead(calls []*Call[R]) (offsets []Offset) {
 	for _, c := range slices.Backward(calls) {
 		for _, r := range slices.Backward(c.records) {
 			if p := r.partition; !seen[p] {
-				seen[p], offsets = true, append(offsets, p.offsetAt(r.after()))
+				seen[p] = true
+				offsets = append(offsets, p.offsetAt(r.after()))
 			}
 		}
 	}

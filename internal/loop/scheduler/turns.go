@@ -23,11 +23,11 @@ import (
 // After a second without a call for a backlog, the partition that has waited longest gets one, so none
 // starves.
 type turns[R comparable] struct {
-	concurrency, maxRecords int
+	concurrency, maxRecords int // as in the Config
 
 	isOn      bool                   // the member is congested
-	lines     [numQueues][]ticket[R] // the partitions that have records in each queue
-	ended     int64                  // counts the turns
+	lines     [numQueues][]ticket[R] // for each queue, the partitions that have records in it, in no order
+	ended     int64                  // how many turns have ended
 	rotatedAt time.Time              // when a backlog or the longest waiting partition was last served
 	slow      slowCalls
 }
@@ -36,63 +36,96 @@ type turns[R comparable] struct {
 // looking at a thousand partitions would take ten times as long as the rest of the call.
 type ticket[R comparable] struct {
 	partition *partition[R]
-	rank      int64 // 0 unless the member is congested
-	order     int64 // of its first record in the queue
+	rank      int64 // the lowest rank goes first; 0 unless the member is congested
+	order     int64 // breaks ties: the seq of the queue's first record, or in the delayed queue when that is due
 }
 
 func (t ticket[R]) isBefore(other ticket[R]) bool {
-	return t.rank < other.rank || t.rank == other.rank && t.order < other.order
+	if t.rank != other.rank {
+		return t.rank < other.rank
+	}
+	return t.order < other.order
 }
 
-// standing is a partition's side of turns.
-type standing struct {
+// partitionTurns is what [turns] knows about one partition.
+type partitionTurns struct {
 	inLine     [numQueues]int // its index in each line
-	running    int
-	turn       int64         // when it began to wait
-	used       time.Duration // of its turn
-	recordTime time.Duration // how long a record takes; 0 if unknown
-	batches    int           // fetched since it had no queued record
-	isDoubted  bool          // until its next call
-	hasFailed  bool          // in its last call without other partitions
+	running    int            // how many running calls begin with one of its records
+	turn       int64          // how many turns had ended when it began to wait; the backlog with the lowest goes first
+	used       time.Duration  // how much of its current turn its calls have used
+	recordTime time.Duration  // how long a record takes; 0 if unknown
+	batches    int            // how many batches have entered the buffer since it had no queued record
+	isDoubted  bool           // recordTime is not trusted until its next call: see doubtTopic
+	hasFailed  bool           // its last call has failed, not counting failed calls of several partitions
 }
 
-// turnTime is how long a partition keeps its place. With one call per turn, a partition whose calls take a
-// millisecond would get no more calls than one whose calls take a second.
-const turnTime = 250 * time.Millisecond
+// callTurnTime is how much time a partition's calls may use before its turn ends. With one call per turn, a partition whose
+// calls take a millisecond would get no more calls than one whose calls take a second.
+const callTurnTime = 250 * time.Millisecond
 
-// review follows a check for congestion.
-func (t *turns[R]) review(isCongested bool, partitions []*partition[R]) {
-	if t.isOn = isCongested; !t.isOn {
-		t.slow = slowCalls{}
+// setCongested turns the ranking on or off after a check for congestion, and ranks all partitions again.
+func (t *turns[R]) setCongested(isCongested bool, partitions []*partition[R]) {
+	t.isOn = isCongested
+	if !t.isOn {
+		t.slow.reset()
 	}
 	for _, p := range partitions {
-		p.isDoubted = p.isDoubted && t.isOn
+		if !t.isOn {
+			p.turns.isDoubted = false
+		}
 		t.update(p)
 	}
 }
 
-// beginWait precedes the first queued record of p.
-func (t *turns[R]) beginWait(p *partition[R]) { p.turn, p.batches = t.ended, 0 }
+// beginWait puts p at the end of the rotation. Call it when p is about to get its first queued record.
+func (t *turns[R]) beginWait(p *partition[R]) {
+	p.turns.turn = t.ended
+	p.turns.batches = 0
+}
 
+func (t *turns[R]) noteBatch(p *partition[R]) {
+	p.turns.batches++
+	t.update(p)
+}
+
+func (t *turns[R]) beginCall(p *partition[R]) {
+	p.turns.running++
+	t.update(p)
+}
+
+func (t *turns[R]) endCall(p *partition[R]) {
+	p.turns.running--
+	t.update(p)
+}
+
+// join adds p to a line. Its ticket is blank until the next update.
 func (t *turns[R]) join(id queueID, p *partition[R]) {
-	p.inLine[id], t.lines[id] = len(t.lines[id]), append(t.lines[id], ticket[R]{partition: p})
+	p.turns.inLine[id] = len(t.lines[id])
+	t.lines[id] = append(t.lines[id], ticket[R]{partition: p})
 }
 
+// leave takes p out of a line, and moves the last ticket to its index.
 func (t *turns[R]) leave(id queueID, p *partition[R]) {
-	line, last := t.lines[id], len(t.lines[id])-1
-	line[p.inLine[id]], line[last].partition.inLine[id] = line[last], p.inLine[id]
-	line[last], t.lines[id] = ticket[R]{}, line[:last]
+	line := t.lines[id]
+	i, last := p.turns.inLine[id], len(line)-1
+	line[i] = line[last]
+	line[i].partition.turns.inLine[id] = i
+	line[last] = ticket[R]{}
+	t.lines[id] = line[:last]
 }
 
-// update follows a change of p's standing, or of the first record in one of its queues.
+// update rewrites p's tickets. Call it whenever p's rank or the first record in one of its queues may have changed.
 func (t *turns[R]) update(p *partition[R]) {
 	for id := range p.queues {
 		if len(p.queues[id]) == 0 {
 			continue
 		}
-		r, own := p.queues[id][0], &t.lines[id][p.inLine[id]]
-		if own.rank, own.order = t.rankOf(p), int64(r.seq); r.queue == delayed {
-			own.order = r.retry.due.UnixMicro()
+		first := p.queues[id][0]
+		own := &t.lines[id][p.turns.inLine[id]]
+		own.rank = t.rankOf(p)
+		own.order = int64(first.seq)
+		if first.queue == delayed {
+			own.order = first.retry.due.UnixMicro()
 		}
 	}
 }
@@ -101,7 +134,7 @@ func (t *turns[R]) update(p *partition[R]) {
 type runnable[R comparable] func(*partition[R], queueID) *Record[R]
 
 // first returns the record of a queue whose turn it is, or nil if none may run now.
-func (t *turns[R]) first(id queueID, firstOf runnable[R]) (first *Record[R]) {
+func (t *turns[R]) first(id queueID, firstOf runnable[R]) *Record[R] {
 	if len(t.lines[id]) == 0 {
 		return nil
 	}
@@ -111,14 +144,18 @@ func (t *turns[R]) first(id queueID, firstOf runnable[R]) (first *Record[R]) {
 			best = other
 		}
 	}
-	if first = firstOf(best.partition, id); first != nil {
+	first := firstOf(best.partition, id)
+	if first != nil {
 		return first
 	}
+	// The loop goes backward because firstOf may take a partition out of the line.
 	for _, other := range slices.Backward(t.lines[id]) {
-		if first == nil || other.isBefore(best) {
-			if r := firstOf(other.partition, id); r != nil {
-				first, best = r, other
-			}
+		if first != nil && !other.isBefore(best) {
+			continue
+		}
+		if r := firstOf(other.partition, id); r != nil {
+			first = r
+			best = other
 		}
 	}
 	return first
@@ -133,47 +170,53 @@ const (
 	backlog
 )
 
+// rankOf returns the class of p, plus a number that orders the partitions within that class.
 func (t *turns[R]) rankOf(p *partition[R]) int64 {
 	if !t.isOn {
 		return 0
 	}
 	class := func(trusted, doubted int64) int64 {
-		if p.isDoubted {
+		if p.turns.isDoubted {
 			return doubted
 		}
 		return trusted
 	}
-	switch isUnknown := p.recordTime == 0 && p.running == 0 && !p.hasFailed; {
+	isUnknown := p.turns.recordTime == 0 && p.turns.running == 0 && !p.turns.hasFailed
+	switch {
 	case isUnknown:
-		return class(unknown, doubtedUnknown) + int64(p.queued/max(1, p.batches))
-	case p.recordTime > 0 && !t.hasBacklog(p):
+		recordsPerBatch := p.queued / max(1, p.turns.batches)
+		return class(unknown, doubtedUnknown) + int64(recordsPerBatch)
+	case p.turns.recordTime > 0 && !t.hasBacklog(p):
 		return class(keepsUp, doubtedKeepsUp) + int64(t.workOf(p))
 	}
 	const perCall = 1 << 44
-	return backlog + min(int64(p.running), math.MaxInt16)*perCall + p.turn
+	return backlog + min(int64(p.turns.running), math.MaxInt16)*perCall + p.turns.turn
 }
 
 // workOf returns how long p's queued records would take if they had the member to themselves.
 func (t *turns[R]) workOf(p *partition[R]) time.Duration {
-	return p.recordTime * time.Duration(p.queued) / time.Duration(t.concurrency)
+	return p.turns.recordTime * time.Duration(p.queued) / time.Duration(t.concurrency)
 }
 
-func (p *partition[R]) exceedsQuota() bool { return p.isAtQuota || len(p.arrivals) > 0 }
+// exceedsQuota reports whether p is at its quota, or has records that wait outside the buffer.
+func (p *partition[R]) exceedsQuota() bool { return p.quota.isReached || len(p.arrivals.batches) > 0 }
 
+// hasBacklog reports whether p cannot be expected to finish its records soon.
 func (t *turns[R]) hasBacklog(p *partition[R]) bool {
-	hasManyUntried := p.recordTime == 0 && p.queued > t.maxRecords
-	return p.hasFailed || p.exceedsQuota() || t.workOf(p) >= SlowCall || hasManyUntried
+	hasManyUntried := p.turns.recordTime == 0 && p.queued > t.maxRecords
+	return p.turns.hasFailed || p.exceedsQuota() || t.workOf(p) >= SlowCall || hasManyUntried
 }
 
-// rotate returns the fresh record that starts in place of first.
+// rotate returns the fresh record that starts in place of first. If no backlog was served for a second, that is the record
+// of the partition that has waited longest. isRotation is false if first goes ahead of the rotation because it keeps up.
 func (t *turns[R]) rotate(first *Record[R], now time.Time, firstOf runnable[R]) (_ *Record[R], isRotation bool) {
-	switch {
-	case !t.isOn, t.hasBacklog(first.partition):
-	case now.Sub(t.rotatedAt) <= SlowCall:
-		return first, false
-	default:
+	goesAhead := t.isOn && !t.hasBacklog(first.partition)
+	if goesAhead {
+		if now.Sub(t.rotatedAt) <= SlowCall {
+			return first, false
+		}
 		for _, other := range slices.Clone(t.lines[fresh]) {
-			if other.partition.turn < first.partition.turn {
+			if other.partition.turns.turn < first.partition.turns.turn {
 				first = cmp.Or(firstOf(other.partition, fresh), first)
 			}
 		}
@@ -182,15 +225,16 @@ func (t *turns[R]) rotate(first *Record[R], now time.Time, firstOf runnable[R]) 
 	return first, true
 }
 
-// charge follows a call whose result has been applied.
+// charge counts the time of a call toward the turns of its partitions. The call's result must have been applied.
 func (t *turns[R]) charge(c *Call[R], now time.Time, partitions []*partition[R]) {
-	took, wasUndone := now.Sub(c.Began), c.state == callFinished
-	if t.slow.note(now, took, c.isShort, wasUndone); t.slow.hasFailed || c.isRotation {
+	wasUndone := c.state == callFinished
+	t.slow.note(now, now.Sub(c.Began), c.isShort, wasUndone)
+	if t.slow.hasFailed || c.isRotation {
 		t.rotatedAt = now
 	}
 	if c.isMixed() && wasUndone {
 		if g := c.records[0].retry; g != nil && g.failures == 1 {
-			t.slow.bisectUntil = now.Add(SlowCall)
+			t.slow.beginBisection(now)
 		}
 		return // it is not known yet whose failure this is
 	}
@@ -203,15 +247,20 @@ func (t *turns[R]) charge(c *Call[R], now time.Time, partitions []*partition[R])
 	}
 }
 
+// isMixed reports whether the call's first and last records are from different partitions.
 func (c *Call[R]) isMixed() bool {
 	n := len(c.records)
 	return n > 1 && c.records[0].partition != c.records[n-1].partition
 }
 
+// chargeTo learns p's speed from a call that had some of its records, and ends p's turn if that is over.
 func (t *turns[R]) chargeTo(p *partition[R], c *Call[R], now time.Time, partitions []*partition[R]) {
-	took, wasUndone := now.Sub(c.Began), c.state == callFinished
-	hasMore := p.exceedsQuota() || len(p.queues[fresh]) > 0 && p.queues[fresh][0].seq < c.seq
-	isFirstCall, hasServedBacklog := p.recordTime == 0 && !wasUndone, c.isMixed() && hasMore
+	took := now.Sub(c.Began)
+	wasUndone := c.state == callFinished
+	hasOlderFresh := len(p.queues[fresh]) > 0 && p.queues[fresh][0].seq < c.seq
+	hasMore := p.exceedsQuota() || hasOlderFresh // the call has not finished p's records
+	isFirstCall := p.turns.recordTime == 0 && !wasUndone
+	hasServedBacklog := c.isMixed() && hasMore
 	if isFirstCall || hasServedBacklog {
 		t.rotatedAt = now
 	}
@@ -219,30 +268,36 @@ func (t *turns[R]) chargeTo(p *partition[R], c *Call[R], now time.Time, partitio
 		t.rotatedAt = now
 		t.doubtTopic(p, partitions)
 	}
-	p.isDoubted, p.hasFailed = false, wasUndone && p.failing > 0
+	p.turns.isDoubted = false
+	p.turns.hasFailed = wasUndone && p.failing > 0
 	// A slow call of several partitions is blamed only on those that it has not finished.
-	if isBlamed := !c.isMixed() || hasMore || took < turnTime; isBlamed && !wasUndone {
-		p.recordTime = average(p.recordTime, took/time.Duration(len(c.records)))
+	isBlamed := !c.isMixed() || hasMore || took < callTurnTime
+	if isBlamed && !wasUndone {
+		p.turns.recordTime = average(p.turns.recordTime, took/time.Duration(len(c.records)))
 	}
-	if p.used += took; !hasMore || p.used >= turnTime || p.hasFailed {
+	p.turns.used += took
+	isUsedUp := p.turns.used >= callTurnTime
+	if !hasMore || isUsedUp || p.turns.hasFailed {
 		t.end(p)
 	}
 	t.update(p)
 }
 
-// chargeRejection follows a commit that has failed for the output of a record of p. Its call has seemed
+// chargeRejection ends p's turn because a commit has failed for the output of one of its records. That call has seemed
 // to succeed, so p would count as keeping up. While nothing succeeds, the member retries only one record
 // at a time, and that would always be p's.
 func (t *turns[R]) chargeRejection(p *partition[R]) {
-	p.hasFailed = true
+	p.turns.hasFailed = true
 	t.end(p)
 	t.update(p)
 }
 
+// end sends p to the end of the rotation.
 func (t *turns[R]) end(p *partition[R]) {
 	t.ended++
-	p.turn, p.used = t.ended, 0
+	p.turns.turn = t.ended
+	p.turns.used = 0
 }
 
-// average is never 0, which means unknown.
+// average returns the mean of an old average and the latest value. An old one of 0 means unknown, so the result is never 0.
 func average(old, latest time.Duration) time.Duration { return max(1, (cmp.Or(old, latest)+latest)/2) }

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A dead letter that the broker rejects ends the member. The broker rejects a whole batch and does not
+// unwritables ends the member because the broker rejects a dead letter. The broker rejects a whole batch and does not
 // say for which record, so the dead letters of the transaction are bisected first. A share group then
 // finishes the other records that it has locked: each restart would otherwise cost them a delivery,
 // until the group drops them.
@@ -13,21 +13,48 @@ import (
 // Those other records get up to StopTimeout. Truncating the dead letter until the broker accepts it was
 // rejected, because that would silently lose the record's content.
 type unwritables[R comparable] struct {
-	ending           *Failure // reported once the other records are finished, or at endBy
-	endBy            time.Time
-	drainedForEnding bool
-	unwritable       []*Record[R] // they stay locked until the shutdown; may include records that have moved on
+	ending           *Failure     // the failure that ends the member once the other records are finished; nil if none waits
+	endBy            time.Time    // when that failure is reported at the latest; zero if there never was one
+	hasDrainedSource bool         // the last fetch has started, for the records that the source has locked
+	records          []*Record[R] // the unwritable records, which stay locked until the shutdown, and some that have moved on
 }
 
-// lettersRejected handles a commit that has failed because of one of its dead letters.
+func (u *unwritables[R]) add(r *Record[R]) { u.records = append(u.records, r) }
+
+// dropMovedOn forgets the records that no longer wait as unwritable.
+func (u *unwritables[R]) dropMovedOn() {
+	u.records = slices.DeleteFunc(u.records, func(r *Record[R]) bool {
+		isWaiting := r.state == queued && r.retry != nil && r.retry.unwritable
+		return !isWaiting
+	})
+}
+
+// deferEnding keeps a failure that ends the member, to be reported by some time.
+func (u *unwritables[R]) deferEnding(f Failure, by time.Time) {
+	u.ending = &f
+	u.endBy = by
+}
+
+func (u *unwritables[R]) noteSourceDrained() { u.hasDrainedSource = true }
+
+// takeEnding returns the deferred failure, and forgets it along with the records.
+func (u *unwritables[R]) takeEnding() Failure {
+	f := *u.ending
+	u.ending = nil
+	u.records = nil
+	return f
+}
+
+// lettersRejected handles a commit that has failed because of one of its dead letters. It bisects the dead letters, and ends
+// the member if the commit had only one record.
 func (s *Scheduler[R]) lettersRejected(calls []*Call[R], res *Result[R]) {
-	var suspects []*Record[R]
+	var letters []*Record[R]
 	records := 0
 	for _, c := range calls {
 		records += len(c.records)
 		for _, r := range c.records {
-			if r.call == c && slices.ContainsFunc(c.Rejected, func(rejected Rejection[R]) bool { return rejected.Record == r.Value }) {
-				suspects = append(suspects, r)
+			if r.call == c && c.hasRejected(r) {
+				letters = append(letters, r)
 			}
 		}
 	}
@@ -36,60 +63,74 @@ func (s *Scheduler[R]) lettersRejected(calls []*Call[R], res *Result[R]) {
 		s.undoAllIfEnding(res)
 		return
 	}
-	f, g := *res.Failure, retry[R]{since: s.now, isolated: true}
+	f := *res.Failure
+	g := retry[R]{since: s.clock.now, isolated: true}
 	if c := calls[0]; c.DeadLetterOnly {
-		g.notice, g.lastDelivery = c.Notice, c.LastDelivery
+		g.notice = c.Notice
+		g.lastDelivery = c.LastDelivery
 	}
 	s.fail(calls, &Result[R]{Mark: res.Mark, Corrected: true})
 	if records == 1 {
-		s.endAfterOthers(suspects[0], g, f)
+		s.endAfterOthers(letters[0], g, f)
 		return
 	}
-	for half := range slices.Chunk(suspects, max(1, (len(suspects)+1)/2)) {
-		s.group(half, g)
+	for half := range slices.Chunk(letters, max(1, (len(letters)+1)/2)) {
+		s.newRetry(half, g)
 	}
-	s.limitDrains(suspects)
-	f.Fatal, f.Ends = false, false
+	s.limitDrains(letters)
+	f.Fatal = false
+	f.Ends = false
 	s.report(f)
 }
 
-// endAfterOthers sets aside a share group's record whose dead letter the broker rejects.
+func (c *Call[R]) hasRejected(r *Record[R]) bool {
+	return slices.ContainsFunc(c.Rejected, func(rejected Rejection[R]) bool { return rejected.Record == r.Value })
+}
+
+// endAfterOthers sets aside a share group's record whose dead letter the broker rejects, and defers the failure that ends
+// the member.
 func (s *Scheduler[R]) endAfterOthers(r *Record[R], g retry[R], f Failure) {
 	if g.lastDelivery {
 		s.remove(r)
 	} else {
-		s.group([]*Record[R]{r}, retry[R]{since: s.now, unwritable: true})
-		s.unwritable = append(s.unwritable, r)
+		s.newRetry([]*Record[R]{r}, retry[R]{since: s.clock.now, unwritable: true})
+		s.unwritables.add(r)
 	}
-	if s.endBy.IsZero() {
-		s.ending, s.endBy = &f, s.now.Add(s.cfg.StopTimeout)
+	if s.unwritables.endBy.IsZero() {
+		s.unwritables.deferEnding(f, s.clock.now.Add(s.cfg.StopTimeout))
 		return
 	}
-	f.Fatal, f.Ends = g.lastDelivery, false // one error is enough for Run
+	f.Fatal = g.lastDelivery
+	f.Ends = false // one error is enough for Run
 	s.report(f)
 }
 
-// endIfDue reports the failure that endAfterOthers has postponed.
+// endIfDue reports the failure that endAfterOthers has deferred, once the other records are finished or their time is over.
 func (s *Scheduler[R]) endIfDue() {
-	switch {
-	case s.ending == nil:
-		return
-	case s.stopping || s.hasCome(s.endBy):
-	case s.fetching:
-		return
-	case !s.drainedForEnding:
-		s.drainedForEnding = true
-		s.startDrainFetch()
-		return
-	case s.hasOtherWork():
+	if s.unwritables.ending == nil {
 		return
 	}
-	f := *s.ending
-	s.ending, s.unwritable = nil, nil
-	s.report(f)
+	isOutOfTime := s.shutdown.isActive || s.clock.hasCome(s.unwritables.endBy)
+	if !isOutOfTime {
+		if s.fetch.isRunning {
+			return
+		}
+		if !s.unwritables.hasDrainedSource {
+			s.unwritables.noteSourceDrained()
+			s.startDrainFetch()
+			return
+		}
+		s.unwritables.dropMovedOn()
+		if s.hasOtherWork() {
+			return
+		}
+	}
+	s.report(s.unwritables.takeEnding())
 }
 
+// hasOtherWork reports whether any record is unfinished besides the unwritable ones.
 func (s *Scheduler[R]) hasOtherWork() bool {
-	s.unwritable = slices.DeleteFunc(s.unwritable, func(r *Record[R]) bool { return r.state != queued || r.retry == nil || !r.retry.unwritable })
-	return s.queued > len(s.unwritable) || len(s.running) > 0 || len(s.done) > 0 || s.operation != opNone
+	hasOtherQueued := s.queued > len(s.unwritables.records)
+	awaitsCommit := len(s.pending.calls) > 0 || s.destination.operation != opNone
+	return hasOtherQueued || len(s.calls.running) > 0 || awaitsCommit
 }

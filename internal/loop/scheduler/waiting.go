@@ -9,8 +9,8 @@ func (s *Scheduler[R]) hasWaited(r *Record[R], seq uint64) bool {
 	return r.seq <= seq && !isBatched && !s.isNotDue(r)
 }
 
-// hasWaited reports the same for a running call. The age of records that have waited on purpose says
-// nothing, so their wait begins with the call.
+// hasWaited reports whether a running call's records have been waiting since seq. The age of records that have waited on
+// purpose says nothing, so their wait begins with the call.
 func (c *Call[R]) hasWaited(seq uint64) bool {
 	switch {
 	case len(c.records) == 0:

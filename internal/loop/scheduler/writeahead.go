@@ -1,24 +1,49 @@
 package scheduler
 
-import (
-	"slices"
-	"time"
-)
-
 // writeAhead is the transaction after the one that is being committed (rule 9).
 type writeAhead[R comparable] struct {
 	isFlushed bool       // the commit in progress has written its output
-	isAhead   bool       // the next transaction is open
-	ahead     []*Call[R] // its calls; none if they were undone
+	isOpen    bool       // the next transaction has begun
+	calls     []*Call[R] // the calls that it has; none if they were undone
 }
 
-// startWriteAhead overlaps the next commit with the one in progress, if it is due already. Retries
-// and participants need transactions of their own, and a drain should open no further one. Which
-// records fit past gaps is known only after the commit in progress.
+func (w *writeAhead[R]) setFlushed(isFlushed bool) { w.isFlushed = isFlushed }
+
+func (w *writeAhead[R]) begin(calls []*Call[R]) {
+	w.isOpen = true
+	w.calls = calls
+}
+
+// takeCalls removes and returns the calls. The transaction stays open.
+func (w *writeAhead[R]) takeCalls() []*Call[R] {
+	calls := w.calls
+	w.calls = nil
+	return calls
+}
+
+// end forgets the transaction, and returns its calls.
+func (w *writeAhead[R]) end() []*Call[R] {
+	w.isOpen = false
+	return w.takeCalls()
+}
+
+// mayWriteAhead reports whether the next transaction may begin beside the commit in progress.
+func (s *Scheduler[R]) mayWriteAhead() bool {
+	if !s.writeAhead.isFlushed || s.writeAhead.isOpen {
+		return false
+	}
+	// Retries and participants need transactions of their own.
+	needsOwnTxn := s.calls.hasJoined || s.destination.commit.tag() != nil || len(s.probes.trials) > 0 || s.outputRoom.alone != nil
+	// A drain should open no further transaction.
+	isDraining := s.shutdown.isActive || s.rebalance.isSuspended || s.rebalance.isWaiting()
+	// Which records fit past gaps is known only after the commit in progress.
+	commitsPastGaps := s.cfg.FitsGaps != nil
+	return !needsOwnTxn && !isDraining && !commitsPastGaps
+}
+
+// startWriteAhead overlaps the next commit with the one in progress, if it is due already.
 func (s *Scheduler[R]) startWriteAhead() {
-	if !s.isFlushed || s.isAhead || s.hasJoined || s.commit.tag() != nil || len(s.trials) > 0 ||
-		s.alone != nil || s.cfg.FitsGaps != nil ||
-		s.stopping || s.suspended || len(s.revocations) > 0 || s.pendingRecords == 0 || !s.isCommitDue() {
+	if !s.mayWriteAhead() || s.pending.records == 0 || !s.isCommitDue() {
 		return
 	}
 	calls, all := s.committableNext()
@@ -31,24 +56,24 @@ func (s *Scheduler[R]) startWriteAhead() {
 			r.state = committing
 		}
 	}
-	s.isAhead, s.ahead, s.done = true, calls, nil
-	s.countPending()
-	s.spacing.take(calls, s.now)
+	s.writeAhead.begin(calls)
+	s.pending.removeAll()
+	s.spacing.take(calls, s.clock.now)
 	if all {
-		s.commitAt = time.Time{}
+		s.pending.unschedule()
 		s.spacing.endWaiver()
 	}
 	s.emit(WriteAhead[R]{Calls: calls, Offsets: s.offsetsAhead(calls)})
 }
 
-// committableNext returns the calls without a tag that can follow the commit in progress, and
-// whether no other can.
+// committableNext returns the calls without a tag that can follow the commit in progress. all is false if a call with a
+// tag is left, and needs a commit of its own.
 func (s *Scheduler[R]) committableNext() (calls []*Call[R], all bool) {
 	if s.cfg.Ordering != ByKey {
-		if slices.ContainsFunc(s.done, func(c *Call[R]) bool { return c.tag != nil }) {
+		if s.pending.hasTaggedCall() {
 			return nil, false
 		}
-		return s.done, true
+		return s.pending.calls, true
 	}
 	all = true
 	for _, p := range s.partitions {
@@ -57,7 +82,7 @@ func (s *Scheduler[R]) committableNext() (calls []*Call[R], all bool) {
 			r = last.next
 		}
 		for ; r != nil && r.state == processed; r = r.next {
-			if r.call.tag != nil {
+			if r.call.hasTag() {
 				all = false
 				break
 			}
@@ -69,8 +94,7 @@ func (s *Scheduler[R]) committableNext() (calls []*Call[R], all bool) {
 
 // endAhead commits the transaction that was written ahead, or aborts it if its calls were undone.
 func (s *Scheduler[R]) endAhead() {
-	calls := s.ahead
-	s.isAhead, s.ahead = false, nil
+	calls := s.writeAhead.end()
 	if len(calls) == 0 {
 		s.begin(opAbort, Abort{})
 		return
@@ -80,9 +104,7 @@ func (s *Scheduler[R]) endAhead() {
 
 // undoAhead undoes all calls that were written ahead, since they share a transaction.
 func (s *Scheduler[R]) undoAhead() {
-	calls := s.ahead
-	s.ahead = nil
-	for _, c := range calls {
+	for _, c := range s.writeAhead.takeCalls() {
 		s.undo(c)
 	}
 }

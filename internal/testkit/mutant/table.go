@@ -27,8 +27,8 @@ func init() {
 			schedulerDir+"calldone.go", "s.emit(Keep[R]{Call: c})", "").in(scheduler),
 		tableMutant("table/keeps-the-writes-of-an-undone-call", simulation, storeDir+"writes.go", "if !w.isKept {", "if true {").in(scheduler),
 		tableMutant("table/keeps-the-writes-of-a-probe", simulation,
-			schedulerDir+"probe.go", "s.backOff(&s.probeBackoff, searchBackoff, s.seq)",
-			"s.backOff(&s.probeBackoff, searchBackoff, s.seq); defer s.emit(Keep[R]{Call: c})").in(scheduler),
+			schedulerDir+"probe.go", "s.backOff(&s.probes.backoff, searchBackoff, s.clock.seq)",
+			"s.backOff(&s.probes.backoff, searchBackoff, s.clock.seq); defer s.emit(Keep[R]{Call: c})").in(scheduler),
 		tableMutant("table/keeps-the-write-of-the-record-that-fails-a-batch", "TestEachKeepsTheWritesBeforeAFailingRecord",
 			"txnloop/invocation.go", "tx.writes.DropStep(tx.kept.records)", ""),
 		tableMutant("table/applies-the-writes-of-an-aborted-transaction", "TestEachRecordCountsOnceThroughAborts",
@@ -65,9 +65,9 @@ func init() {
 	)
 	register(
 		tableMutant("table/calls-the-handler-during-a-restore", "TestSimulation",
-			schedulerDir+"call.go", "case p.isRestoring, ", "case ").in("internal/loop/scheduler"),
+			schedulerDir+"callstart.go", "case p.isRestoring:", "case false:").in("internal/loop/scheduler"),
 		tableMutant("table/commits-an-offset-during-a-restore", "TestSimulation",
-			schedulerDir+"commit.go", "if p.isRestoring {", "if false {").in("internal/loop/scheduler"),
+			schedulerDir+"offsets.go", "if p.isRestoring {", "if false {").in("internal/loop/scheduler"),
 		tableMutant("table/restores-only-up-to-the-last-stable-offset", "TestARestoreWaitsForValuesBehindAnOpenTransactionWhileOtherPartitionsContinue",
 			"internal/kafka/query/reader.go", "request.Latest, request.ReadUncommitted", "request.Latest, request.ReadCommitted"),
 		tableMutant("table/keeps-restoring-a-partition-that-it-has-lost", "TestARestoreEndsWithItsAssignmentAndDelaysNeitherARebalanceNorAStop",
@@ -95,7 +95,7 @@ func init() {
 		tableMutant("table/applies-records-again-when-the-input-goes-back", "TestAnInputThatGoesBackIsNotCountedAgain",
 			groupDir+"jumps.go", `&& ms.cfg.Changelog != "":`, "&& false:"),
 		tableMutant("table/commits-no-checkpoint-after-accepting-offsets", "TestAcceptOffsetsAdoptsATableOnce",
-			schedulerDir+"table.go", "p.committedAt, s.refreshing = time.Time{}, true", "_ = time.Time{}"),
+			schedulerDir+"table.go", "if e.Refresh {", "if false {"),
 		tableMutant("table/accepts-a-restore-that-has-read-nothing", "TestAcceptOffsetsDoesNotAcceptARestoreThatAChangeHasInterrupted",
 			partition, "return err // nothing has been read that could be accepted", "t.cfg.OnAccepted(err); return nil"),
 		tableMutant("table/never-checks-the-topic-configs-of-the-changelog", unfitTest, topics, "if err == nil && l.configs != nil {", "if false {"),
@@ -154,7 +154,8 @@ func init() {
 	)
 	register(
 		tableMutant("table/commits-whenever-it-is-idle", spacedTest, schedulerDir+"commit.go", "s.isIdle() && s.spacingAllowsCommit()", "s.isIdle()"),
-		tableMutant("table/commits-whenever-a-call-is-due", spacedTest, schedulerDir+"commit.go", "s.hasCome(s.commitAt) && s.spacingAllowsCommit()", "s.hasCome(s.commitAt)"),
+		tableMutant("table/commits-whenever-a-call-is-due", spacedTest, schedulerDir+"pending.go",
+			"s.clock.hasCome(s.pending.commitAt) && s.spacingAllowsCommit()", "s.clock.hasCome(s.pending.commitAt)"),
 		tableMutant("table/spaces-commits-that-write-nothing", spacedTest, "txnloop/invocation.go", "written > 0", "written >= 0"),
 		tableMutant("table/spacing-holds-up-retries", otherTest, spacing, "|| sp.isWaived ", ""),
 		tableMutant("table/spacing-holds-up-a-full-buffer", "TestACommitThatEmptiesAFullBufferDoesNotWait", spacing, " || s.waitsForBuffer()", ""),
