@@ -45,6 +45,53 @@
 // What differs between consumer groups and share groups is in policy.go. Each rule of flow control has a test that fails
 // without it: internal/testkit/mutant/flow.go lists them.
 //
+// # Parts
+//
+// The fields of [Scheduler] are its parts, each in the file that explains it. Any code may read a part's
+// fields, but only the part's own methods change them. The same holds for what a part keeps in each
+// partition, such as partition.quota. The methods of Scheduler connect the parts, and move records and calls
+// through their states. Start reading at Scheduler.decide, which lists the decisions of one step.
+//
+// One kind of test has a side effect: clock.hasCome requests a [Tick] for a time that has not come. So a
+// condition that calls it, directly or not, must stay behind the conditions that make the wait pointless.
+//
+// # Words
+//
+// These add to the terms in docs/design.md.
+//
+//   - source, destination: the adapters that fetch records, and that run transactions.
+//   - operation: a write, commit, abort or release. The destination runs one at a time.
+//   - serial, concurrent: describe the calls of a member whose Concurrency is 1, or more.
+//   - seq: a number that grows with each record, call and failure, and so says which came first.
+//   - buffer: the records in the partitions' lists, and the output of their calls. MaxBytes limits it.
+//   - arrivals: fetched records that wait outside the buffer.
+//   - quota: how much of the buffer a partition may take. Each has at least the base quota.
+//   - ration: to keep fetching while congested, and hold each partition to its quota.
+//   - trim: to turn buffered records back into arrivals.
+//   - detach: to copy records, so that they keep no fetch response in memory.
+//   - fetch mode: whether the source fetches a partition: fetching, pausedKeeping or pausedDropping.
+//   - backlog: a partition that cannot finish its records soon. Any other keeps up.
+//   - turn: the time for which one backlog goes before the others, to be fetched (fetchTurnTime) or called (callTurnTime).
+//   - listed: describes a queued record that waits for no predecessor, and so is in one of its partition's queues:
+//     fresh, split, delayed or condemned. A parked record was taken out again, because it may not run yet.
+//   - chain: the buffered records of one key.
+//   - room: the bytes of output that a running call is allowed to hold.
+//   - join: of a call, to write to the transaction while it runs.
+//   - pending: describes a processed call that waits for a commit.
+//   - tag: the retry whose calls get a transaction of their own. It is unrelated to a session's tag.
+//   - undo: to drop the result of a call, and requeue its records.
+//   - drain: to finish and commit what can be, before a rebalance, a pause or the shutdown.
+//   - retry: a set of records that have failed or were postponed together. They count as failing.
+//   - brakes: the backoffs that hold all calls of a partition or of the member, unlike a record's own backoff.
+//   - search: the bisection of a failed batch, and the retries of a single record until the evidence is complete.
+//   - fail alone: to fail in a call without other records, or as the Culprit. [Call.Alone] is about transactions instead.
+//   - condemned: describes a record that is to be dead-lettered without another call.
+//   - token: the success of one record, which can justify one dead letter.
+//   - trial: a transaction that only tests whether output can be written, and is then aborted.
+//   - reserve: a good record that a share group's loop keeps uncommitted, to probe with.
+//   - peek: to read a record that a share group has not delivered, to probe with.
+//   - solo: the call of a record near the delivery limit, beside which nothing else runs.
+//
 // # Order
 //
 // Each record links to the next one that must wait for it: the next in its partition, the next with its
@@ -76,5 +123,5 @@
 // until then, locks.go why a share group's records stay locked, and unwritable.go what happens if the
 // broker rejects a dead letter. A sink finds its evidence as spares.go and repeats.go explain. A record that
 // the application postpones waits like a failing one, but is no failure: see postpone.go. The file attempts.go
-// counts a record's attempts, and gaps.go explains commits past gaps.
+// counts a record's attempts, and finished.go explains commits past gaps.
 package scheduler
