@@ -33,10 +33,9 @@ func (r *repeats[R]) reset() { *r = repeats[R]{} }
 
 // recheckIfFailed makes a recheck due if an ordinary call has just succeeded, and the last repeated call has failed.
 //
-// Suppose that a repeated call has failed in an outage, and
-// a new record is the first to succeed. The outage would count against the failing records. Restarting their clocks here
-// would never let a quiet sink with a primary key discard a record. So the next call is a repeated one again: its success
-// reveals the outage, and its failure means a primary key.
+// Suppose that a repeated call has failed in an outage, and a new record is the first to succeed. The outage would count
+// against the failing records. Restarting their clocks here would never let a quiet sink with a primary key discard a
+// record. So the next call is a repeated one again: its success reveals the outage, and its failure means a primary key.
 func (r *repeats[R]) recheckIfFailed() { r.isRecheckDue = r.hasLastFailed && !r.hasSucceeded }
 
 // succeeded records the success of a repeated call. If the one before it has failed, that was an outage.
