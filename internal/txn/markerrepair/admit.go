@@ -38,7 +38,8 @@ func (t *Txn) Admit(ctx, txnCtx context.Context, attempt Attempt, offsets Offset
 		l.withdrawIfNotOpen(ctx, t)
 	}
 	for _, key := range keys {
-		if l.tryAdmit(t, key, offsets, attempt != FirstAttempt) {
+		admitted := l.tryAdmit(t, key, offsets, attempt != FirstAttempt)
+		if admitted {
 			continue
 		}
 		if err := l.checkAndAdmit(ctx, txnCtx, t, key, offsets); err != nil {
@@ -59,7 +60,7 @@ func (l *ledger) checkAndAdmit(ctx, txnCtx context.Context, t *Txn, key partitio
 	defer done()
 	waiting := transport.NewWaitLog(l.w.tc.Logger(), "the last transaction's marker")
 	for checks := 1; ; checks++ {
-		if err := l.take(ctx); err != nil {
+		if err := l.takeTurn(ctx); err != nil {
 			return err
 		}
 		var st txnState
@@ -71,8 +72,9 @@ func (l *ledger) checkAndAdmit(ctx, txnCtx context.Context, t *Txn, key partitio
 		if err == nil && ctx.Err() == nil {
 			admitted, err = l.admitChecked(t, key, offsets, st)
 		}
-		l.release()
-		if admitted || err != nil && ctx.Err() == nil {
+		l.releaseTurn()
+		hasFailed := err != nil && ctx.Err() == nil
+		if admitted || hasFailed {
 			waiting.Over()
 			return err
 		}
@@ -83,6 +85,7 @@ func (l *ledger) checkAndAdmit(ctx, txnCtx context.Context, t *Txn, key partitio
 	}
 }
 
+// expects reports whether the ledger has an entry that a write to key may decide.
 func (l *ledger) expects(key partition) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -92,11 +95,11 @@ func (l *ledger) expects(key partition) bool {
 	return false
 }
 
-// tryAdmit admits a write if that needs no check.
+// tryAdmit admits a write if that needs no check, and reports whether it did.
 func (l *ledger) tryAdmit(t *Txn, key partition, offsets Offsets, retry bool) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if _, again := t.touches[key]; !again || retry {
+	if _, hasTouched := t.touches[key]; !hasTouched || retry {
 		l.visitLocked(key, offsets)
 		for key, e := range l.decidedWithLocked(key) {
 			if retry || l.checking || l.mayBeLost(key, e) {
@@ -111,17 +114,18 @@ func (l *ledger) tryAdmit(t *Txn, key partition, offsets Offsets, retry bool) bo
 // mayBeLost reports whether anything that is known without a request casts doubt on a marker. The cache
 // has no leader epoch for a group.
 func (l *ledger) mayBeLost(key partition, e expected) bool {
-	return e.isSuspect(l.w.tc.Disruptions()) || !key.IsGroup() && l.cacheShowsOutage(key, e)
+	return e.isSuspect(l.w.tc.Disruptions()) || (!key.IsGroup() && l.cacheShowsOutage(key, e))
 }
 
+// cacheShowsOutage reports whether the cached metadata suggests that the partition has had no leader since e's write.
 func (l *ledger) cacheShowsOutage(key partition, e expected) bool {
 	p, cached := partitionOf(l.w.tc.CachedTopic(key.Topic), key.Index)
 	isNewer := cached && e.leaderEpoch >= 0 && p.LeaderEpoch >= e.leaderEpoch // an older cache knows nothing
 	return isNewer && (p.Leader < 0 || coordinator.MayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch))
 }
 
-// admitChecked decides on a write after a check that has found the coordinator in st. If it neither admits nor
-// fails the write, the caller waits.
+// admitChecked decides on t's write after a check that has found the coordinator in st. It returns true if it has
+// admitted the write, and an error if t must fail. If it returns neither, the caller waits and checks again.
 func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets, st txnState) (bool, error) {
 	// If t has timed out in the outage, a leader with a lost marker of its epoch would still accept the write, and
 	// the repair would then commit that too.
@@ -135,21 +139,24 @@ func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets, st txn
 		}
 		switch {
 		case e.loss < lossPossible:
-			return false, nil
+			return false, nil // the check has not reached a conclusion
 		case e.verdict == Unknown:
 			return false, fmt.Errorf("%w in %s, and its outcome is unknown: run \"ktxn hanging\" for the command that commits or aborts the open transaction of producer ID %d there", l.w.errLostMarker, key, e.ident.ID)
 		case e.found.offsets == offsetsApplied, key.IsGroup() && e.isAbortReplacedBy(sent):
 			// Either outcome of t leaves the right offsets: the group has the earlier ones, or t replaces them all.
 		case e.verdict == Committed && mayCommit && l.mayIncludeLostCommitLocked(t, e):
 			// t may include such a partition already, and its abort would then discard committed records.
-			t.heals = true
+			t.decidesLostCommit = true
 		case e.loss == lossPossible && !l.exclusive && !l.isLikelyLost(key, e):
 			// More likely another producer has a long transaction. Only a loop or relay retries at no cost to its user.
 		case e.ident.ID != t.Identity.ID:
 			// The epochs were exhausted, and no marker of the new producer ID affects the old one.
 		default:
-			e.wanted, e.deferredAt = true, 0
-			l.markers[key], l.hasLosses, t.rejected = e, true, true
+			e.wanted = true
+			e.deferredAt = 0
+			l.markers[key] = e
+			l.mayHaveSuspects = true
+			t.rejected = true
 			return false, fmt.Errorf("%w in %s, or may be: abort, and the next Begin writes it", l.w.errLostMarker, key)
 		}
 	}
@@ -179,7 +186,7 @@ func (e expected) isAbortReplacedBy(sent Offsets) bool {
 // of lost, or another.
 func (l *ledger) mayIncludeLostCommitLocked(t *Txn, lost expected) bool {
 	switch {
-	case lost.touched, t.heals:
+	case lost.touched, t.decidesLostCommit:
 		return true
 	case t.TV2:
 		return false
@@ -203,10 +210,10 @@ func (l *ledger) withdrawIfNotOpen(ctx context.Context, t *Txn) {
 	if st, found := l.describePatiently(ctx, new(silence)); !found || st.IsOngoing() {
 		return
 	}
-	if l.take(ctx) != nil { // a running check has its own copy of the entries
+	if err := l.takeTurn(ctx); err != nil { // a running check has its own copy of the entries
 		return
 	}
-	defer l.release()
+	defer l.releaseTurn()
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for key := range t.touches {
@@ -215,7 +222,7 @@ func (l *ledger) withdrawIfNotOpen(ctx context.Context, t *Txn) {
 			delete(t.touches, key)
 		}
 	}
-	t.heals = false
+	t.decidesLostCommit = false
 }
 
 func (l *ledger) expectsAny() bool {

@@ -20,20 +20,26 @@ var everywhere partition
 // markerCheck is one pass over the expected markers of a ledger.
 type markerCheck struct {
 	*ledger
-	txn      *Txn // that waits to write to key; nil if key is everywhere
-	key      partition
-	st       txnState
-	entries  map[partition]expected // not concluded yet, as they were before st was requested
-	revealed []partition            // whose entries have passed to a later transaction, which is not checked yet
+	// txn is the transaction that waits to write to key. It is nil if key is everywhere.
+	txn *Txn
+	key partition
+	// st is the coordinator's description of the ID, if isDescribed is set.
+	st txnState
+	// entries is a copy of the ledger's entries from before st was requested. An entry is deleted from it when its
+	// check is concluded.
+	entries map[partition]expected
+	// revealed lists the keys whose entries have passed to a later transaction, which is not checked yet.
+	revealed []partition
+	// failures holds the requests that have failed.
 	failures []failedQuery
 
-	isDescribed bool // st is set
+	isDescribed bool
 }
 
 // failedQuery is a request of a check that has failed, and the entries that it has left unchecked.
 type failedQuery struct {
 	err  error
-	node int32 // -1: none was found
+	node int32 // the broker that was queried, or -1 if none was found
 	keys []partition
 }
 
@@ -43,7 +49,8 @@ type failedQuery struct {
 func (l *ledger) check(ctx context.Context, limit time.Duration, t *Txn, key partition) (_ txnState, isComplete bool, _ error) {
 	c := markerCheck{ledger: l, txn: t, key: key}
 	l.mu.Lock()
-	l.checking, c.entries = true, maps.Clone(l.markers)
+	l.checking = true
+	c.entries = maps.Clone(l.markers)
 	l.mu.Unlock()
 	defer func() {
 		l.mu.Lock()
@@ -68,14 +75,17 @@ func (l *ledger) check(ctx context.Context, limit time.Duration, t *Txn, key par
 		return c.st, true, nil
 	}
 	c.run(bounded)
-	return c.st, len(c.failures) == 0, c.applyFailures(ctx)
+	err := c.applyFailures(ctx)
+	return c.st, len(c.failures) == 0, err
 }
 
+// run queries the transaction coordinator, and then the leaders and group coordinators. It collects the requests that
+// fail in c.failures.
 func (c *markerCheck) run(ctx context.Context) {
 	target := transport.TxnCoordinator(c.id)
 	// The coordinator comes first: until it has completed a transaction, it may yet drop a marker.
 	node, err := c.w.tc.Coordinator(ctx, target)
-	if err == nil && !c.precedeInitialize() {
+	if err == nil && !c.entriesPrecedeInitialize() {
 		err = c.describeOnce(ctx)
 	}
 	if err != nil {
@@ -86,7 +96,8 @@ func (c *markerCheck) run(ctx context.Context) {
 	for key, e := range c.entries {
 		e.learnAll(c.st)
 		c.entries[key] = e
-		if c.applyCoordinator(key, e) && !key.IsGroup() {
+		needsMore := c.applyCoordinator(key, e)
+		if needsMore && !key.IsGroup() {
 			topics = append(topics, key.Topic)
 		}
 	}
@@ -94,20 +105,24 @@ func (c *markerCheck) run(ctx context.Context) {
 	disruptions := c.w.tc.Disruptions()
 	if len(topics) > 0 {
 		// If the coordinator has dropped a marker, its own metadata shows the outage.
-		if metadata, _, err = c.w.tc.LeadersAt(ctx, target, topics...); err != nil {
+		metadata, _, err = c.w.tc.LeadersAt(ctx, target, topics...)
+		if err != nil {
 			c.fail(node, err, slices.Collect(maps.Keys(c.entries))...)
 			return
 		}
 	}
-	for keys := slices.Collect(maps.Keys(c.entries)); len(keys) > 0; keys, c.revealed = c.revealed, nil {
+	keys := slices.Collect(maps.Keys(c.entries))
+	for len(keys) > 0 {
 		c.checkPartitions(ctx, keys, metadata, disruptions)
 		c.checkGroups(ctx, keys)
+		keys = c.revealed
+		c.revealed = nil
 	}
 }
 
-// precedeInitialize reports whether all entries are from before the InitProducerId of the session that is
+// entriesPrecedeInitialize reports whether all entries are from before the InitProducerId of the session that is
 // writing. The coordinator accepts that request only when their transactions are complete.
-func (c *markerCheck) precedeInitialize() bool {
+func (c *markerCheck) entriesPrecedeInitialize() bool {
 	for _, e := range c.entries {
 		hasBeenWritten := e.rewritten || e.touched || len(e.later) > 0
 		if !e.inherited || hasBeenWritten {
@@ -117,6 +132,7 @@ func (c *markerCheck) precedeInitialize() bool {
 	return c.txn != nil && c.belongsTo(c.txn.Handle)
 }
 
+// describeOnce sets c.st unless it is set, and lets the ledger learn outcomes from it.
 func (c *markerCheck) describeOnce(ctx context.Context) (err error) {
 	if !c.isDescribed {
 		c.st, err = c.describe(ctx)
@@ -126,7 +142,7 @@ func (c *markerCheck) describeOnce(ctx context.Context) (err error) {
 	return err
 }
 
-// describe returns the zero state for an ID that the coordinator has forgotten.
+// describe requests the coordinator's state. It returns the zero state for an ID that the coordinator has forgotten.
 func (c *markerCheck) describe(ctx context.Context) (txnState, error) {
 	st, err := coordinator.Describe(ctx, c.w.tc.Lookup(), c.id)
 	if errors.Is(err, kerr.TransactionalIDNotFound) {
@@ -138,7 +154,8 @@ func (c *markerCheck) describe(ctx context.Context) (txnState, error) {
 // applyCoordinator applies what the coordinator's state shows, and reports whether the entry needs
 // a further check.
 func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
-	now, ongoing := c.st.Identity(), c.st.IsOngoing()
+	now := c.st.Identity()
+	ongoing := c.st.IsOngoing()
 	t := c.txn
 	isCurrent := t != nil && now == t.Identity // the coordinator's state is that of the writer's epoch
 	if isCurrent && e.touched && sharesMarker(key, c.key) {
@@ -171,7 +188,10 @@ func (c *markerCheck) update(key partition, change func(*expected)) {
 	defer c.mu.Unlock()
 	if e, has := c.markers[key]; has && e.serial == c.entries[key].serial {
 		change(&e)
-		c.markers[key], c.hasLosses = e, c.hasLosses || e.loss != lossUnchecked
+		c.markers[key] = e
+		if e.loss != lossUnchecked {
+			c.mayHaveSuspects = true
+		}
 	}
 }
 
@@ -181,14 +201,16 @@ func (c *markerCheck) record(key partition, result loss) {
 	delete(c.entries, key)
 }
 
-// recordLoss is record for the lost marker of txn.
+// recordLoss concludes the check of an entry whose marker is lost, or may be. txn is the transaction that is open there.
 func (c *markerCheck) recordLoss(key partition, txn ended, result loss) {
 	found := c.entries[key].found
 	c.update(key, func(e *expected) {
 		// A loop or relay that has just written there will do so again, and would then wait for the replicas anyway.
 		writesAgain := c.exclusive && !e.isPresumed()
-		found.isShort = found.isShort && !writesAgain
-		e.ended, e.found, e.deferredAt = txn, found, 0
+		found.lacksReplica = found.lacksReplica && !writesAgain
+		e.ended = txn
+		e.found = found
+		e.deferredAt = 0
 	})
 	c.record(key, result)
 }
@@ -201,7 +223,8 @@ func (c *markerCheck) confirm(key partition) {
 		return
 	}
 	c.update(key, func(e *expected) { *e, _ = e.next() })
-	c.entries[key], c.revealed = next, append(c.revealed, key)
+	c.entries[key] = next
+	c.revealed = append(c.revealed, key)
 }
 
 // forget concludes the check of an entry by removing it from the ledger, with its later transactions.
@@ -214,6 +237,7 @@ func (c *markerCheck) forget(key partition) {
 	delete(c.entries, key)
 }
 
+// fail records that a request to a broker has failed, and has left the entries of keys unchecked.
 func (c *markerCheck) fail(node int32, err error, keys ...partition) {
 	c.failures = append(c.failures, failedQuery{err, node, keys})
 }
@@ -221,7 +245,7 @@ func (c *markerCheck) fail(node int32, err error, keys ...partition) {
 // applyFailures gives up the entries whose check a broker rejects or ignores, since their writes would wait
 // forever. The others stay for the next check.
 func (c *markerCheck) applyFailures(ctx context.Context) error {
-	var silent *failedQuery
+	var silent *failedQuery // the first request that got no response from a broker that works
 	for i, f := range c.failures {
 		switch {
 		case ctx.Err() != nil:
@@ -234,7 +258,8 @@ func (c *markerCheck) applyFailures(ctx context.Context) error {
 			silent = &c.failures[i]
 		}
 	}
-	if c.silence.lasts(silent != nil) {
+	isIgnored := c.silence.recordCheck(silent != nil)
+	if isIgnored {
 		c.giveUp(silent.err, silent.keys)
 	}
 	return nil

@@ -20,6 +20,7 @@ type Offset struct {
 	Metadata string
 }
 
+// unknownOffsets returns a set of the partitions in which every offset is unknown.
 func unknownOffsets(partitions map[string][]int32) Offsets {
 	all := make(Offsets)
 	for topic, parts := range partitions {
@@ -47,6 +48,7 @@ func (s Offsets) without(other Offsets) Offsets {
 	return s
 }
 
+// exceedsAny reports whether s has a higher offset than other in one of other's partitions.
 func (s Offsets) exceedsAny(other Offsets) bool {
 	for p, o := range other {
 		if s[p].At > o.At {
@@ -69,7 +71,7 @@ func (c *markerCheck) checkGroups(ctx context.Context, keys []partition) {
 	for _, key := range keys {
 		e := c.entries[key]
 		// In the background, the open transaction's own offsets would look like those of a lost marker.
-		isDue := c.key.IsGroup() || c.key == everywhere && !e.touched
+		isDue := c.key.IsGroup() || (c.key == everywhere && !e.touched)
 		if !key.IsGroup() || !isDue || ctx.Err() != nil {
 			continue
 		}
@@ -105,18 +107,24 @@ func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected)
 		case e.offsets.exceedsAny(committed) && !committed.exceedsAny(e.offsets):
 			e.found.offsets = offsetsBehind
 		}
-		if e.found.offsets == offsetsApplied && slices.ContainsFunc(e.later, expected.mayHaveWritten) { // so what is pending is a later one's
+		if e.found.offsets == offsetsApplied && slices.ContainsFunc(e.later, expected.mayHaveWritten) {
+			// The group has e's offsets, so what is pending belongs to a later transaction.
 			c.confirm(key)
 			return nil
 		}
 	}
-	// Only __consumer_offsets shows whose they are, and the documented ACLs do not include it.
-	if in, p, ok := offsetsPartition(ctx, tc, group); ok && p.Leader >= 0 {
-		e.found.isShort = !p.InSync
+	// Only __consumer_offsets shows whose the pending offsets are, and the documented ACLs do not include it.
+	if in, p, ok := offsetsPartition(ctx, tc, group); ok {
+		if p.Leader < 0 {
+			c.record(key, lossUndecided) // the partition has just gone offline
+			return nil
+		}
+		e.found.lacksReplica = !p.InSync
 		open, res := tc.OpenProducers(ctx, p.Leader, in.Topic, in.Index)
 		i := slices.IndexFunc(open[in.Index], func(p transport.Producer) bool { return p.ProducerID == e.ident.ID })
 		switch {
 		case res.Class == transport.ClassDenied:
+			// Only the pending offsets can tell, so continue below.
 		case res.Err != nil || i < 0:
 			return c.confirmUnless(leaderError(res), key)
 		default:
@@ -124,9 +132,6 @@ func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected)
 			c.entries[key] = e
 			return c.applyProducer(ctx, key, in, p.Leader, open[in.Index][i])
 		}
-	} else if ok {
-		c.record(key, lossUndecided) // it has just gone offline
-		return nil
 	}
 	if pending, err := offsetsPending(ctx, tc, group, offsets, patience); err != nil || !pending {
 		return c.confirmUnless(err, key)
@@ -152,6 +157,7 @@ func (c *markerCheck) offsetsToWatch(key partition, e expected) (_ Offsets, pati
 	return e.offsets, 0
 }
 
+// confirmUnless confirms the marker of key if err is nil. It returns err.
 func (c *markerCheck) confirmUnless(err error, key partition) error {
 	if err == nil {
 		c.confirm(key)
@@ -159,5 +165,6 @@ func (c *markerCheck) confirmUnless(err error, key partition) error {
 	return err
 }
 
-// mayHaveWritten is false if the predecessor was a session of this netclient. Where that wrote, it has entries of its own.
+// mayHaveWritten reports whether the entry may stand for a write. An inherited one does not if the predecessor was a
+// session of this netclient, since that session has entries of its own wherever it wrote.
 func (e expected) mayHaveWritten() bool { return !e.inherited || !e.from.isOwn }

@@ -24,11 +24,11 @@ import (
 // what a survey rules out for one ID stays ruled out, and the IDs of a restarted process share it.
 type survey struct {
 	topicID     [16]byte
-	leaderEpoch int32
-	oldBelow    int64                // the end of the records that are two leader epochs old
+	leaderEpoch int32                // the leader epoch during which the survey was made
+	oldBelow    int64                // the offset below which records are at least two leader epochs old
 	stable      int64                // the last stable offset
-	isListed    bool                 // open is known
-	open        []transport.Producer // those with an open transaction
+	isListed    bool                 // the producers have been listed, so open is known
+	open        []transport.Producer // the producers that have an open transaction
 }
 
 // rulesOut reports whether the marker of e is not missing, so that the producers need not be listed.
@@ -67,6 +67,7 @@ type surveys struct {
 	last map[partition]survey
 }
 
+// rulesOut reports whether a survey from the partition's current leader epoch shows that e's marker is not missing.
 func (ss *surveys) rulesOut(key partition, topic *transport.Topic, e expected) bool {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
@@ -75,13 +76,16 @@ func (ss *surveys) rulesOut(key partition, topic *transport.Topic, e expected) b
 	return isOfTopic && s.leaderEpoch == topic.Partitions[key.Index].LeaderEpoch && s.rulesOut(e)
 }
 
+// put stores a survey, unless that would discard a listing of the producers from the same leader epoch.
 func (ss *surveys) put(key partition, s survey) {
 	ss.mu.Lock()
 	defer ss.mu.Unlock()
 	if ss.last == nil {
 		ss.last = make(map[partition]survey)
 	}
-	if was := ss.last[key]; s.isListed || !was.isListed || was.leaderEpoch != s.leaderEpoch {
+	was := ss.last[key]
+	discardsListing := was.isListed && !s.isListed && was.leaderEpoch == s.leaderEpoch
+	if !discardsListing {
 		ss.last[key] = s
 	}
 }
@@ -98,36 +102,39 @@ type topicAt struct {
 	leader int32
 }
 
-// checkPartitions checks the partitions among keys. disruptions is the client's count before it got topics.
+// checkPartitions checks the partitions among keys. topics is the metadata of the coordinator's broker, and
+// disruptions is the netclient's count from before that was requested.
 func (c *markerCheck) checkPartitions(ctx context.Context, keys []partition, topics map[string]*transport.Topic, disruptions uint64) {
-	// A write does not wait for a leader that the transaction does not need, since it may be frozen. Its own
-	// leader's other topics are included for a successor, so that one Begin repairs them all.
-	own, _ := partitionOf(topics[c.key.Topic], c.key.Index)
+	written, _ := partitionOf(topics[c.key.Topic], c.key.Index)
 	leaders := make(map[topicAt]*leaderCheck)
 	for _, key := range keys {
 		if key.IsGroup() {
 			continue
 		}
-		e, topic := c.entries[key], topics[key.Topic]
-		switch p, exists := partitionOf(topic, key.Index); {
-		case !exists && (topic == nil || !errors.Is(topic.Err, kerr.LeaderNotAvailable)):
+		e := c.entries[key]
+		topic := topics[key.Topic]
+		p, exists := partitionOf(topic, key.Index)
+		awaitsLeader := topic != nil && errors.Is(topic.Err, kerr.LeaderNotAvailable)
+		mayEverHaveLostLeader := coordinator.MayHaveLostLeader(0, p.LeaderEpoch)
+		mayHaveLostLeaderSinceWrite := mayEverHaveLostLeader && coordinator.MayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch)
+		switch {
+		case !exists && !awaitsLeader:
 			c.forget(key) // the topic is deleted
 		case p.Leader < 0:
 			if !c.w.tc.OutageSince(e.disruptions) {
 				c.w.tc.NoteOutage()
 			}
 			c.record(key, lossUndecided)
-		case !coordinator.MayHaveLostLeader(0, p.LeaderEpoch), !coordinator.MayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch), c.w.surveys.rulesOut(key, topic, e):
+		case !mayHaveLostLeaderSinceWrite, c.w.surveys.rulesOut(key, topic, e):
 			c.confirm(key)
-		case c.key == everywhere,
-			key.Topic == c.key.Topic && !c.key.IsGroup() && (p.Leader == own.Leader || e.touched),
-			p.Leader == own.Leader && e.inherited && !e.touched:
+		case c.coversPartition(key, e, p.Leader == written.Leader):
 			at := topicAt{key.Topic, p.Leader}
 			if leaders[at] == nil {
 				leaders[at] = &leaderCheck{leader: p.Leader, topic: topic, suspects: make(map[int32]expected)}
 			}
-			e.found = lossDetail{leaderEpoch: p.LeaderEpoch, disruptions: disruptions, isShort: !p.InSync}
-			leaders[at].suspects[key.Index], c.entries[key] = e, e
+			e.found = lossDetail{leaderEpoch: p.LeaderEpoch, disruptions: disruptions, lacksReplica: !p.InSync}
+			leaders[at].suspects[key.Index] = e
+			c.entries[key] = e
 		}
 	}
 	var queries sync.WaitGroup
@@ -140,37 +147,59 @@ func (c *markerCheck) checkPartitions(ctx context.Context, keys []partition, top
 	}
 }
 
+// coversPartition reports whether the check queries the leader of key. sharesLeader is set if that broker also leads
+// the partition that c.txn waits to write to.
+//
+// A write does not wait for a leader that the transaction does not need, since it may be frozen. Its own
+// leader's other topics are included for a successor, so that one Begin repairs them all.
+func (c *markerCheck) coversPartition(key partition, e expected, sharesLeader bool) bool {
+	if c.key == everywhere {
+		return true
+	}
+	isInWrittenTopic := key.Topic == c.key.Topic && !c.key.IsGroup()
+	needsLeader := sharesLeader || e.touched
+	isOnlyPredecessors := e.inherited && !e.touched
+	return (isInWrittenTopic && needsLeader) || (sharesLeader && isOnlyPredecessors)
+}
+
 // leaderCheck surveys the suspect partitions that one broker leads in a topic.
 type leaderCheck struct {
 	leader   int32
 	topic    *transport.Topic
-	suspects map[int32]expected
+	suspects map[int32]expected // the entries to check, by partition
 
+	// surveys holds the surveys of the partitions that their offsets have not ruled out. It is nil if a request for
+	// the offsets has failed.
 	surveys map[int32]survey
-	err     error // of the offsets if there are no surveys, and otherwise of the producers
+	// err is the error of the request for the offsets if surveys is nil, and otherwise that of listing the producers.
+	err error
 }
 
+// query requests the offsets of the suspect partitions, and lists the producers of those that the offsets do not rule
+// out. It sets q.surveys and q.err, and shares the surveys with the other IDs.
 func (q *leaderCheck) query(ctx context.Context, w *watcher) {
-	parts := slices.Sorted(maps.Keys(q.suspects))
-	stable, err := listEnds(ctx, w.tc, q.leader, q.topic, parts, request.ReadCommitted)
-	var oldBelow map[int32]int64
-	if err == nil {
-		oldBelow, err = endsOfOldEpochs(ctx, w.tc, q.leader, q.topic, parts)
-	}
-	if q.err = err; err != nil {
+	suspects := slices.Sorted(maps.Keys(q.suspects))
+	stable, err := listEnds(ctx, w.tc, q.leader, q.topic, suspects, request.ReadCommitted)
+	if err != nil {
+		q.err = err
 		return
 	}
-	q.surveys = make(map[int32]survey, len(parts))
-	parts = slices.DeleteFunc(slices.Clone(parts), func(part int32) bool {
+	oldBelow, err := endsOfOldEpochs(ctx, w.tc, q.leader, q.topic, suspects)
+	if err != nil {
+		q.err = err
+		return
+	}
+	q.surveys = make(map[int32]survey, len(suspects))
+	parts := make([]int32, 0, len(suspects)) // the partitions whose producers must be listed
+	for _, part := range suspects {
 		key := partition{Topic: q.topic.Name, Index: part}
-		q.surveys[part] = survey{topicID: q.topic.ID, leaderEpoch: q.topic.Partitions[part].LeaderEpoch, oldBelow: oldBelow[part], stable: stable[part]}
-		w.surveys.put(key, q.surveys[part])
-		if w.surveys.rulesOut(key, q.topic, q.suspects[part]) { // another ID may have listed the producers meanwhile
-			delete(q.surveys, part)
-			return true
+		s := survey{topicID: q.topic.ID, leaderEpoch: q.topic.Partitions[part].LeaderEpoch, oldBelow: oldBelow[part], stable: stable[part]}
+		w.surveys.put(key, s)
+		if !w.surveys.rulesOut(key, q.topic, q.suspects[part]) { // another ID may have listed the producers meanwhile
+			q.surveys[part] = s
+			parts = append(parts, part)
 		}
-		return false
-	})
+	}
 	if len(parts) == 0 {
 		return
 	}
@@ -183,12 +212,14 @@ func (q *leaderCheck) query(ctx context.Context, w *watcher) {
 		return
 	}
 	for part, s := range q.surveys {
-		s.isListed, s.open = true, open[part]
+		s.isListed = true
+		s.open = open[part]
 		q.surveys[part] = s
 		w.surveys.put(partition{Topic: q.topic.Name, Index: part}, s)
 	}
 }
 
+// applyLeader concludes the check of each of q's partitions from its survey, or records that it is unchecked.
 func (c *markerCheck) applyLeader(ctx context.Context, q *leaderCheck) {
 	var unchecked []partition
 	for part, e := range q.suspects {

@@ -13,8 +13,9 @@ import (
 // request cannot name partitions, and a small transaction may write to a topic that has thousands.
 const partitionsPerMarker = 500
 
-// Expects reports whether an earlier transaction's marker in a partition is unconfirmed, and whether it is
-// one of this netclient's that an outage may have cost.
+// Expects looks up the marker of an earlier transaction in a partition. isExpected is set if the marker is unconfirmed,
+// unless its entry is dormant and nothing casts doubt on it. isSuspect is set if the transaction was one of this
+// netclient's, and an outage may have lost its marker.
 func (t *Txn) Expects(key coordinator.Partition) (isExpected, isSuspect bool) {
 	l := t.ledger()
 	if l == nil {
@@ -49,26 +50,33 @@ func (h *Handle) Confirm(ctx context.Context, last coordinator.Identity, markers
 	if err != nil {
 		return
 	}
-	var moved []string
-	note := l.w.tc.NoteDisruption
+	var moved []string // the topics in which a leader may have been lost
+	sawOutage := false
 	l.mu.Lock()
 	for key, e := range entries {
 		p, exists := partitionOf(topics[key.Topic], key.Index)
 		switch {
 		case l.markers[key].serial != e.serial:
+			// The entry was replaced or removed meanwhile.
 		case p.Leader >= 0 && !coordinator.MayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch):
 			delete(l.markers, key)
 		case exists && p.Leader < 0:
-			moved, note = append(moved, key.Topic), l.w.tc.NoteOutage
+			moved = append(moved, key.Topic)
+			sawOutage = true
 		default:
 			moved = append(moved, key.Topic)
 		}
 	}
 	l.mu.Unlock()
-	if len(moved) > 0 {
-		note()
-		l.w.tc.RefreshTopics(moved...) // or the next transaction would record the old leader epoch again
+	if len(moved) == 0 {
+		return
 	}
+	if sawOutage {
+		l.w.tc.NoteOutage()
+	} else {
+		l.w.tc.NoteDisruption()
+	}
+	l.w.tc.RefreshTopics(moved...) // or the next transaction would record the old leader epoch again
 }
 
 // confirmable returns the partitions' entries whose transactions are complete once last is, and which no check or

@@ -81,8 +81,8 @@
 //  3. settle: for 20 s, the leader epoch has not changed and the connection to the group's coordinator has held. The
 //     marker may still be waiting then, since the coordinator retries it forever. So a partition that lacks a replica
 //     is checked, and an ID's last transaction stays in the ledger. Except "The client does not notice the outage".
-//  4. applyCoordinator and precedeInitialize: the transaction is complete, so no marker can be dropped any more. Only
-//     a Prepare state is sent again after a failover (TransactionStateManager.loadTransactionsForTxnTopicPartition),
+//  4. applyCoordinator and entriesPrecedeInitialize: the transaction is complete, so no marker can be dropped any more.
+//     Only a Prepare state is sent again after a failover (TransactionStateManager.loadTransactionsForTxnTopicPartition),
 //     and InitProducerId fails until it is over. A transaction that Close could not abort is not complete.
 //  5. checkPartitions: the coordinator's broker does not know the topic, so it is deleted. That broker knew it when it
 //     added the partition (KafkaApis.handleAddPartitionsToTxnRequest), and its metadata does not go backward.
@@ -148,7 +148,7 @@
 //	requests.go          the requests of a check
 //	silence.go           when to stop waiting for them
 //	repair.go            WriteTxnMarkers and the empty transaction
-//	watcher.go           checks and repairs for idle sessions
+//	watcher.go           checks and repairs for idle sessions, and the states of an entry
 //	orphans.go           the same for the dead members of a loop
 //
 // # Removing the repair

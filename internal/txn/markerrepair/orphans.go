@@ -31,9 +31,10 @@ type Orphans struct {
 // write to, as they become known.
 type adoption struct {
 	Orphans
-	done    <-chan struct{}
-	began   time.Time
-	visited map[partition]bool // used only by the watcher's round
+	done  <-chan struct{} // closed when the context of Adopt is done
+	began time.Time
+	// visited holds the topics and the group that have been covered. Only the watcher's round uses it.
+	visited map[partition]bool
 }
 
 // Adopt looks for markers that Kafka has lost for a loop's dead members, and repairs them, in the background
@@ -49,7 +50,7 @@ func Adopt(ctx context.Context, env Env, o Orphans) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.adoptions = slices.DeleteFunc(w.adoptions, func(a *adoption) bool { return o.Replaces != "" && a.Replaces == o.Replaces })
-	w.adoptions = append(w.adoptions, &adoption{o, ctx.Done(), time.Now(), make(map[partition]bool)})
+	w.adoptions = append(w.adoptions, &adoption{Orphans: o, done: ctx.Done(), began: time.Now(), visited: make(map[partition]bool)})
 	w.scheduleLocked()
 }
 
@@ -65,13 +66,15 @@ type outputs struct {
 	last map[string]time.Time
 }
 
+// add records a write to topic. Beyond maxOutputs, it drops the topics with the oldest writes.
 func (o *outputs) add(topic string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.last == nil {
 		o.last = make(map[string]time.Time)
 	}
-	if o.last[topic] = time.Now(); len(o.last) <= maxOutputs {
+	o.last[topic] = time.Now()
+	if len(o.last) <= maxOutputs {
 		return
 	}
 	byAge := slices.SortedFunc(maps.Keys(o.last), func(a, b string) int { return o.last[a].Compare(o.last[b]) })
@@ -80,6 +83,7 @@ func (o *outputs) add(topic string) {
 	}
 }
 
+// list drops the topics that have had no write for keepOutputsFor, and returns the others.
 func (o *outputs) list() []string {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -108,7 +112,12 @@ func (w *watcher) adopt(ctx context.Context) {
 	outputs := w.outputs.list()
 	for _, a := range adoptions {
 		ctx, cancel := context.WithTimeout(ctx, watchInterval)
-		if blocked, visited := w.findBlocked(ctx, a, outputs); len(blocked) == 0 || w.expectOrphans(ctx, a, blocked) == nil {
+		blocked, visited := w.findBlocked(ctx, a, outputs)
+		var err error
+		if len(blocked) > 0 {
+			err = w.expectOrphans(ctx, a, blocked)
+		}
+		if err == nil {
 			for _, key := range visited {
 				a.visited[key] = true
 			}
@@ -134,10 +143,11 @@ func (w *watcher) findBlocked(ctx context.Context, a *adoption, outputs []string
 	}
 	topics, _, _ := w.tc.Leaders(ctx, outputs...)
 	for name, topic := range topics {
-		byLeader, complete := make(map[int32][]int32), true
+		byLeader := make(map[int32][]int32)
 		for part, p := range topic.Partitions {
 			byLeader[p.Leader] = append(byLeader[p.Leader], int32(part))
 		}
+		complete := true
 		for leader, parts := range byLeader {
 			var err error
 			if leader >= 0 { // otherwise all of them may turn out to be blocked
@@ -169,17 +179,20 @@ func (w *watcher) expectOrphans(ctx context.Context, a *adoption, blocked []part
 	return nil
 }
 
+// adopt expects the markers of the ID's last transaction in the blocked partitions and groups. If no live session has
+// the ID, it first looks that transaction up.
 func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) error {
-	if err := l.take(ctx); err != nil {
+	if err := l.takeTurn(ctx); err != nil {
 		return err
 	}
-	defer l.release()
+	defer l.releaseTurn()
 	if l.liveOwner() == nil {
 		version, err := l.w.tc.TransactionVersion(ctx, l.id, false)
 		if err != nil {
 			return err
 		}
-		switch st, err := coordinator.Describe(ctx, l.w.tc.Lookup(), l.id); {
+		st, err := coordinator.Describe(ctx, l.w.tc.Lookup(), l.id)
+		switch {
 		case err == nil:
 			l.inherit(st, version >= 2)
 		case ctx.Err() != nil || !coordinator.IsKafkaErr(err):
@@ -188,7 +201,8 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.orphan, l.exclusive = true, true
+	l.isLoopID = true
+	l.exclusive = true
 	offsets := unknownOffsets(a.Offsets)
 	for _, key := range blocked {
 		if !l.hasVisitedLocked(key) { // otherwise its session has checked, and may be writing
@@ -205,9 +219,9 @@ const rivalPause = 500 * time.Millisecond
 // repairOrphan takes over a loop's ID for the empty transaction, unless another process has done so.
 func (l *ledger) repairOrphan(ctx context.Context) {
 	l.mu.Lock()
-	orphan := l.orphan
+	isLoopID := l.isLoopID
 	l.mu.Unlock()
-	if !orphan {
+	if !isLoopID {
 		return
 	}
 	version, err := l.w.tc.TransactionVersion(ctx, l.id, false)
@@ -218,16 +232,19 @@ func (l *ledger) repairOrphan(ctx context.Context) {
 	now := st.Identity()
 	known, _ := l.known()
 	// Before TV2 only the timeout's abort bumps the epoch, so a commit at the next one is another owner's.
-	endBumps := verdictOf(st) == Aborted || verdictOf(st) == Committed && version >= 2
-	showsNoNewOwner := now == known || endBumps && known.LeadsTo(now)
+	endBumps := verdictOf(st) == Aborted || (verdictOf(st) == Committed && version >= 2)
+	showsNoNewOwner := now == known || (endBumps && known.LeadsTo(now))
 	if err != nil || st.IsOngoing() || !showsNoNewOwner {
 		return
 	}
 	commits := l.repairable(now.ID, Committed)
 	timeout := repairTimeout(commits)
 	isRepair := int64(st.TimeoutMillis) == timeout.Milliseconds() && st.IsCommit() // see repairTimeout
-	if isRepair && st.HasEnded() && l.forgetRepeated(commits) {
-		return
+	if isRepair && st.HasEnded() {
+		isDone := l.forgetRepeated(commits)
+		if isDone {
+			return
+		}
 	}
 	h, done := l.w.standIn(l.id, timeout, now, version)
 	if h == nil {
@@ -237,7 +254,11 @@ func (l *ledger) repairOrphan(ctx context.Context) {
 	l.mu.Lock()
 	l.attachLocked(h)
 	l.mu.Unlock()
-	if l.bump(ctx, h.Session, now) && wait.Sleep(ctx, rivalPause) {
+	isBumped := l.bump(ctx, h.Session, now)
+	if !isBumped {
+		return
+	}
+	if wait.Sleep(ctx, rivalPause) {
 		l.repairByEmpty(ctx, h)
 	}
 }

@@ -17,12 +17,17 @@ const maxVisited = 4096
 // predecessor is the last transaction of an ID's previous owner.
 type predecessor struct {
 	ended
-	now    identity           // the coordinator's, when it was described
-	listed map[partition]bool // empty unless it was still in progress
-	at     time.Time
-	isOwn  bool // the epoch shows no owner since this netclient's
+	// now is the identity that the coordinator had when it described the transaction.
+	now identity
+	// listed holds the partitions that the coordinator listed. It is empty unless the transaction was in progress.
+	listed map[partition]bool
+	// at is when the transaction was described.
+	at time.Time
+	// isOwn is set if the epoch shows that the ID has had no owner since a session of this netclient.
+	isOwn bool
 
-	dropped []string // topics for visitDropped; guarded by the ledger's mu
+	// dropped holds the topics for visitDropped. The ledger's mu guards it.
+	dropped []string
 }
 
 // contradicts reports whether p, which may be nil, is another client's transaction that has followed txn with the
@@ -44,12 +49,13 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 	defer l.mu.Unlock()
 	hasOnlyEnded := held && verdictOf(st) != Unknown && known.LeadsTo(now) // by a committer or the timeout
 	isAtRest := now == known && !st.IsOngoing()
-	isUnchanged := isAtRest || tv2 && hasOnlyEnded
+	isUnchanged := isAtRest || (tv2 && hasOnlyEnded)
 	if isUnchanged && !l.open.mayHaveEndedUnseen(st) {
 		l.endOpenLocked(st, nil)
 		return
 	}
-	hasOwnEpoch, hasOwnTxnEnded := held && now == known, hasOnlyEnded && l.mayTimeOut
+	hasOwnEpoch := held && now == known
+	hasOwnTxnEnded := hasOnlyEnded && l.mayTimeOut
 	p := &predecessor{
 		ended: ended{ident: now, verdict: verdictOf(st), tv2: tv2, start: max(st.StartTimestamp, 0)},
 		now:   now, at: time.Now(), isOwn: hasOwnEpoch || hasOwnTxnEnded,
@@ -57,7 +63,9 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 	if tv2 && p.verdict != Unknown {
 		p.ident.Epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction
 	}
-	l.previous, l.visited, l.held = p, nil, coordinator.NoIdentity
+	l.previous = p
+	l.visited = nil
+	l.held = coordinator.NoIdentity
 	p.listed = make(map[partition]bool)
 	for _, topic := range st.Topics {
 		for _, part := range topic.Partitions {
@@ -87,7 +95,8 @@ func (l *ledger) endOpenLocked(st txnState, p *predecessor) {
 	}
 }
 
-// known returns the last identity that this netclient has held or seen.
+// known returns the last identity that this netclient has held or seen. held is false if it has only seen that
+// identity in the description of a predecessor.
 func (l *ledger) known() (_ identity, held bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -100,7 +109,7 @@ func (l *ledger) known() (_ identity, held bool) {
 // visitLocked expects the predecessor's markers in a topic or group when the ID first writes to it.
 // The coordinator does not say where a completed transaction wrote.
 func (l *ledger) visitLocked(key partition, offsets Offsets) {
-	if l.orphan && !key.IsGroup() {
+	if l.isLoopID && !key.IsGroup() {
 		l.w.outputs.add(key.Topic)
 	}
 	if l.previous == nil || l.hasVisitedLocked(key) {
@@ -127,10 +136,11 @@ func (l *ledger) visitLocked(key partition, offsets Offsets) {
 // wholeTopic returns the key that stands for all partitions of a topic in ledger.visited.
 func wholeTopic(name string) partition { return partition{Topic: name, Index: math.MaxInt32} }
 
+// hasVisitedLocked reports whether visitLocked has covered key, alone or as part of its topic.
 func (l *ledger) hasVisitedLocked(key partition) bool {
 	_, hasKey := slices.BinarySearchFunc(l.visited, key, comparePartitions)
 	_, hasTopic := slices.BinarySearchFunc(l.visited, wholeTopic(key.Topic), comparePartitions)
-	return hasKey || hasTopic && !key.IsGroup()
+	return hasKey || (hasTopic && !key.IsGroup())
 }
 
 func (l *ledger) markVisitedLocked(key partition) {
@@ -147,7 +157,7 @@ func comparePartitions(a, b partition) int {
 func (l *ledger) visitOutputs(ctx context.Context) {
 	l.mu.Lock()
 	followsCommit := l.previous != nil && l.previous.verdict == Committed
-	isFirst := l.orphan && followsCommit && len(l.visited) == 0
+	isFirst := l.isLoopID && followsCommit && len(l.visited) == 0
 	l.mu.Unlock()
 	if isFirst {
 		l.visitTopics(ctx, l.w.outputs.list())
@@ -164,12 +174,14 @@ func (l *ledger) visitDropped(ctx context.Context) {
 	l.mu.Lock()
 	var topics []string
 	if p := l.previous; p != nil {
-		topics, p.dropped = p.dropped, nil
+		topics = p.dropped
+		p.dropped = nil
 	}
 	l.mu.Unlock()
 	l.visitTopics(ctx, topics)
 }
 
+// visitTopics loads the metadata of the topics, and expects the predecessor's markers in them.
 func (l *ledger) visitTopics(ctx context.Context, topics []string) {
 	if len(topics) == 0 {
 		return
@@ -186,6 +198,7 @@ func (l *ledger) visitTopics(ctx context.Context, topics []string) {
 	l.visitCachedLocked(topics)
 }
 
+// visitCachedLocked expects the predecessor's markers in those of the topics whose metadata is cached.
 func (l *ledger) visitCachedLocked(topics []string) {
 	for _, name := range topics {
 		if _, cached := partitionOf(l.w.tc.CachedTopic(name), 0); cached {

@@ -25,7 +25,8 @@ func (l *ledger) writeMarker(ctx context.Context, in partition, leader int32, p 
 		StopIf: func(transport.Result) bool { return true },
 		New: func() kmsg.Request {
 			m := kmsg.NewWriteTxnMarkersRequestMarker()
-			m.ProducerID, m.ProducerEpoch, m.Committed = p.ProducerID, int16(p.ProducerEpoch), txn.verdict == Committed
+			m.ProducerID, m.ProducerEpoch = p.ProducerID, int16(p.ProducerEpoch)
+			m.Committed = txn.verdict == Committed
 			m.CoordinatorEpoch = max(p.CoordinatorEpoch, 0) // -1 before the producer's first marker
 			m.Topics = []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: in.Topic, Partitions: []int32{in.Index}}}
 			req := kmsg.NewPtrWriteTxnMarkersRequest()
@@ -53,9 +54,11 @@ func (l *ledger) report(key partition, node int32, txn ended, how loss, inherite
 	if how != lossCertain && inherited {
 		level = kgo.LogLevelInfo // more likely another producer has a long transaction
 	}
-	text, err := "repaired a transaction marker that Kafka lost; no action is needed", fmt.Errorf("%w in %s", l.w.errLostMarker, key)
+	text := "repaired a transaction marker that Kafka lost; no action is needed"
+	err := fmt.Errorf("%w in %s", l.w.errLostMarker, key)
 	if how != lossCertain {
-		text, err = `repeated a transaction marker that Kafka may have lost; no action is needed unless consumers stay blocked: then run "ktxn hanging"`, fmt.Errorf("%w, or may be", err)
+		text = `repeated a transaction marker that Kafka may have lost; no action is needed unless consumers stay blocked: then run "ktxn hanging"`
+		err = fmt.Errorf("%w, or may be", err)
 	}
 	l.w.tc.Logger().Log(level, text,
 		"transactional_id", l.id, "producer_id", txn.ident.ID, "producer_epoch", txn.ident.Epoch, "verdict", txn.verdict.name(), "in", key.String())
@@ -66,10 +69,10 @@ func (l *ledger) report(key partition, node int32, txn ended, how loss, inherite
 // the state machine, so that hooks and Outcome continue to describe the application's transactions.
 type emptyTxn struct {
 	s       Session
-	ident   identity
+	ident   identity // the session's identity when the transaction began
 	tv2     bool
-	verdict Verdict
-	added   map[partition]expected
+	verdict Verdict                // the outcome to repeat
+	added   map[partition]expected // the entries whose partitions and groups the coordinator has added
 }
 
 // emptyGrace is how long the end of an empty transaction outlasts the caller's context. If a commit is
@@ -87,12 +90,12 @@ func (e expected) canRepeat() bool {
 	case e.verdict == Unknown:
 		return false
 	case e.loss == lossPossible:
-		return e.wanted || !e.found.isShort
+		return e.wanted || !e.found.lacksReplica
 	}
 	return e.loss == lossCertain
 }
 
-// repairable returns the lost markers with a verdict that a transaction of the producer ID can write.
+// repairable returns the entries with verdict v whose markers an empty transaction of the producer ID may repeat.
 func (l *ledger) repairable(producerID int64, v Verdict) map[partition]expected {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -119,11 +122,18 @@ func (l *ledger) repairByEmpty(ctx context.Context, h *Handle) {
 			continue
 		}
 		needsNewEpoch := status.MustInit || l.mustBump || held.Epoch > coordinator.LastEpoch
-		if needsNewEpoch && !l.bump(ctx, s, held) {
-			return
+		if needsNewEpoch {
+			isBumped := l.bump(ctx, s, held)
+			if !isBumped {
+				return
+			}
 		}
 		e := &emptyTxn{s: s, ident: s.Status().Identity, tv2: status.TV2, verdict: v, added: make(map[partition]expected)}
-		if e.ident.ID != held.ID || !e.add(ctx, status.Lane, l.id, lost) {
+		if e.ident.ID != held.ID {
+			return // no marker of a new producer ID affects the old one
+		}
+		opened := e.add(ctx, status.Lane, l.id, lost)
+		if !opened {
 			return
 		}
 		l.unfinished = e
@@ -138,15 +148,18 @@ func (l *ledger) repairByEmpty(ctx context.Context, h *Handle) {
 	}
 }
 
+// belongsTo reports whether h's session is the ledger's owner.
 func (l *ledger) belongsTo(h *Handle) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.owner.Value() == h
 }
 
-// bump bumps the epoch, so that no delayed request becomes part of the empty transaction.
+// bump bumps the epoch, so that no delayed request becomes part of the empty transaction. It reports whether it
+// succeeded.
 func (l *ledger) bump(ctx context.Context, s Session, held identity) bool {
-	if !s.Bump(ctx, held) {
+	isBumped := s.Bump(ctx, held)
+	if !isBumped {
 		return false
 	}
 	l.mustBump = false
@@ -163,6 +176,7 @@ func (e *emptyTxn) add(ctx context.Context, lane *transport.Lane, id string, los
 		res := lane.Do(ctx, call)
 		switch {
 		case isConfirmed:
+			// An earlier request has opened the transaction.
 		case res.Err == nil:
 			isConfirmed = true
 			opening.By = time.Now()
@@ -212,7 +226,8 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 		Target: transport.TxnCoordinator(l.id), MinVersion: 5,
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrEndTxnRequest()
-			req.TransactionalID, req.Commit = l.id, e.verdict == Committed
+			req.TransactionalID = l.id
+			req.Commit = e.verdict == Committed
 			req.ProducerID, req.ProducerEpoch = e.ident.ID, e.ident.Epoch
 			return req
 		},
@@ -222,7 +237,8 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 		call.MinVersion, call.MaxVersion = 0, 4
 	}
 	res := l.w.tc.LaneOf(l.id).Do(ctx, call)
-	if res.Err != nil || res.NoResponse && !e.tv2 {
+	mayArriveLate := res.NoResponse && !e.tv2 // and would then end the session's next transaction
+	if res.Err != nil || mayArriveLate {
 		e.s.RequireInit()
 	}
 	next := e.ident
@@ -261,8 +277,14 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 func (l *ledger) repaired(txn *emptyTxn) {
 	for key, e := range txn.added {
 		l.report(key, -1, e.ended, e.loss, e.inherited)
-		e.leaderEpoch, e.disruptions, e.loss, e.since = e.found.leaderEpoch, e.found.disruptions, lossUnchecked, time.Now()
-		e.listed, e.rewritten, e.wanted, e.isDormant = true, true, false, false
+		e.leaderEpoch = e.found.leaderEpoch
+		e.disruptions = e.found.disruptions
+		e.loss = lossUnchecked
+		e.since = time.Now()
+		e.listed = true
+		e.rewritten = true
+		e.wanted = false
+		e.isDormant = false
 		l.mu.Lock()
 		l.putLocked(key, e)
 		l.mu.Unlock()

@@ -20,28 +20,34 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-// blockedAfter is how long a transaction must stay open before it may be one with a lost marker.
 const (
+	// blockedAfter is how long a transaction must stay open before it may be one with a lost marker.
 	blockedAfter = time.Second
+	// blockedPause is the time between two requests that look whether it is still open.
 	blockedPause = 100 * time.Millisecond
 )
 
 // blockedPartitions returns the partitions in which a transaction stays open for blockedAfter.
 func blockedPartitions(ctx context.Context, tc *transport.Client, leader int32, topic *transport.Topic, parts []int32) ([]int32, error) {
 	ends, err := listEnds(ctx, tc, leader, topic, parts, request.ReadUncommitted)
-	for began := time.Now(); err == nil; {
-		var stable map[int32]int64
-		if stable, err = listEnds(ctx, tc, leader, topic, parts, request.ReadCommitted); err != nil {
-			break
+	if err != nil {
+		return nil, err
+	}
+	began := time.Now()
+	for {
+		stable, err := listEnds(ctx, tc, leader, topic, parts, request.ReadCommitted)
+		if err != nil {
+			return nil, err
 		}
 		parts = slices.DeleteFunc(slices.Clone(parts), func(p int32) bool { return stable[p] >= ends[p] })
 		if len(parts) == 0 || time.Since(began) >= blockedAfter {
 			return parts, nil
 		}
 		wait.Sleep(ctx, blockedPause)
-		err = context.Cause(ctx)
+		if err := context.Cause(ctx); err != nil {
+			return nil, err
+		}
 	}
-	return nil, err
 }
 
 // sharedAs names a request for partitions at their leader epochs, so that concurrent checks send it once.
@@ -88,7 +94,8 @@ func endsOfOldEpochs(ctx context.Context, tc *transport.Client, leader int32, to
 				rt.Partitions = append(rt.Partitions, kmsg.OffsetForLeaderEpochRequestTopicPartition{Partition: part, CurrentLeaderEpoch: now, LeaderEpoch: now - 2})
 			}
 			req := kmsg.NewPtrOffsetForLeaderEpochRequest()
-			req.ReplicaID, req.Topics = -1, append(req.Topics, rt)
+			req.ReplicaID = -1
+			req.Topics = append(req.Topics, rt)
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) {
@@ -96,7 +103,8 @@ func endsOfOldEpochs(ctx context.Context, tc *transport.Client, leader int32, to
 			ends = make(map[int32]int64, len(parts))
 			for _, rt := range r.(*kmsg.OffsetForLeaderEpochResponse).Topics {
 				for _, rp := range rt.Partitions {
-					code, ends[rp.Partition] = cmp.Or(code, rp.ErrorCode), rp.EndOffset
+					code = cmp.Or(code, rp.ErrorCode)
+					ends[rp.Partition] = rp.EndOffset
 				}
 			}
 			return transport.CheckComplete(code, "", len(ends), len(parts))
@@ -114,7 +122,8 @@ func endsOfOldEpochs(ctx context.Context, tc *transport.Client, leader int32, to
 // offsetsPending reports whether one of a group's offsets belongs to an open transaction for as long as
 // patience.
 func offsetsPending(ctx context.Context, tc *transport.Client, group string, offsets Offsets, patience time.Duration) (bool, error) {
-	for began := time.Now(); ; {
+	began := time.Now()
+	for {
 		_, pending, err := fetchOffsets(ctx, tc, group, offsets, true)
 		if err != nil || !pending || time.Since(began) >= patience {
 			return pending, err
@@ -139,7 +148,8 @@ func fetchOffsets(ctx context.Context, tc *transport.Client, group string, of Of
 		},
 		Code: func(r kmsg.Response) (int16, string) {
 			resp := r.(*kmsg.OffsetFetchResponse)
-			committed, pending = make(Offsets), resp.ErrorCode == kerr.UnstableOffsetCommit.Code
+			committed = make(Offsets)
+			pending = resp.ErrorCode == kerr.UnstableOffsetCommit.Code
 			for _, rt := range resp.Topics {
 				for _, rp := range rt.Partitions {
 					committed[partition{Topic: rt.Topic, Index: rp.Partition}] = Offset{rp.Offset, transport.Text(rp.Metadata)}

@@ -35,10 +35,10 @@ type Session interface {
 // Status is a snapshot of a session.
 type Status struct {
 	Identity coordinator.Identity
-	Lane     *transport.Lane // to its coordinator
+	Lane     *transport.Lane // the lane that carries the session's requests to its coordinator
 	TV2      bool
-	MustInit bool // a delayed request could join its next transaction
-	Live     bool // it is neither closing nor in StateFatalError
+	MustInit bool // the session must bump its epoch, or a delayed request could join its next transaction
+	Live     bool // the session is neither closing nor in StateFatalError
 }
 
 // Handle is a session's access to the ledger of its transactional ID. Until [Handle.Open] has attached it,
@@ -56,8 +56,8 @@ type Init struct {
 	TransactionalID string
 	TV2             bool
 	TakesOver       bool // the session has no identity yet
-	KeepsPrepared   bool
-	OfLoop          bool
+	KeepsPrepared   bool // the request leaves a prepared transaction open
+	OfLoop          bool // the ID belongs to a loop
 }
 
 // Open prepares the ID's ledger for an InitProducerId, which erases the last outcome and would abort an
@@ -71,31 +71,34 @@ func (h *Handle) Open(ctx context.Context, env Env, req Init) (attach func(), _ 
 	if isFirst {
 		l = watcherOf(env).ledgerOf(req.TransactionalID)
 	}
-	if err := l.take(ctx); err != nil {
+	if err := l.takeTurn(ctx); err != nil {
 		return nil, err
 	}
 	if err := l.beforeInit(ctx, req); err != nil {
-		l.release()
+		l.releaseTurn()
 		return nil, err
 	}
 	return func() {
-		defer l.release()
+		defer l.releaseTurn()
 		l.mu.Lock()
 		defer l.mu.Unlock()
 		if isFirst || req.TakesOver {
 			l.attachLocked(h)
-			l.orphan = l.orphan || req.OfLoop
-			l.exclusive = l.exclusive || l.orphan
+			l.isLoopID = l.isLoopID || req.OfLoop
+			l.exclusive = l.exclusive || l.isLoopID
 		}
 		l.watchLocked()
 	}, nil
 }
 
+// beforeInit ends an interrupted repair. Before a takeover, it also records the ID's last transaction. The caller holds
+// the turn.
 func (l *ledger) beforeInit(ctx context.Context, req Init) error {
 	if err := l.finishEmpty(ctx); err != nil {
 		return err
 	}
-	if req.TakesOver && !req.KeepsPrepared && l.w.tc.Repairs(ctx, l.id) {
+	erasesPredecessor := req.TakesOver && !req.KeepsPrepared
+	if erasesPredecessor && l.w.tc.Repairs(ctx, l.id) {
 		if st, found := l.describePatiently(ctx, &l.silence); found {
 			l.inherit(st, req.TV2)
 		} else if ctx.Err() != nil {
@@ -105,6 +108,7 @@ func (l *ledger) beforeInit(ctx context.Context, req Init) error {
 	return nil
 }
 
+// attachLocked makes h's session the owner of the ledger.
 func (l *ledger) attachLocked(h *Handle) {
 	h.ledger.Store(l)
 	l.owner = weak.Make(h)
@@ -130,9 +134,9 @@ func (h *Handle) BeforeInitRetry(ctx context.Context, _ transport.Result) bool {
 		return true
 	}
 	l.mu.Lock()
-	open := l.previous != nil && l.previous.verdict == Unknown && len(l.previous.listed) > 0
+	wasOpen := l.previous != nil && l.previous.verdict == Unknown && len(l.previous.listed) > 0
 	l.mu.Unlock()
-	if open {
+	if wasOpen {
 		if st, found := l.describePatiently(ctx, new(silence)); found {
 			l.observe(st)
 		}
@@ -140,7 +144,7 @@ func (h *Handle) BeforeInitRetry(ctx context.Context, _ transport.Result) bool {
 	return true
 }
 
-// Hold records an identity that the session has got.
+// Hold records an identity that the coordinator has given the session, unless the ledger has a later one.
 func (h *Handle) Hold(id coordinator.Identity) {
 	l := h.ledger.Load()
 	if l == nil {
@@ -185,10 +189,10 @@ func (h *Handle) FinishRepair(ctx context.Context) error {
 		return nil
 	}
 	l := h.ledger.Load()
-	if err := l.take(ctx); err != nil {
+	if err := l.takeTurn(ctx); err != nil {
 		return err
 	}
-	defer l.release()
+	defer l.releaseTurn()
 	return l.finishEmpty(ctx)
 }
 
@@ -208,17 +212,18 @@ func (h *Handle) BeforeBegin(ctx context.Context) error {
 	if !suspect && !l.repairing.Load() {
 		return nil
 	}
-	if err := l.take(ctx); err != nil {
+	if err := l.takeTurn(ctx); err != nil {
 		return err
 	}
-	defer l.release()
+	defer l.releaseTurn()
 	if err := l.finishEmpty(ctx); err != nil {
 		return err
 	}
 	l.untouchAll(h)
 	l.visitDropped(ctx)
 	// If a check that runs out of time repaired nothing, every transaction would fail with ErrLostMarker.
-	if _, isComplete, err := l.check(ctx, beginCheckLimit, nil, everywhere); err == nil {
+	_, isComplete, err := l.check(ctx, beginCheckLimit, nil, everywhere)
+	if err == nil {
 		l.repairByEmpty(ctx, h)
 		l.deferRest(isComplete)
 	}
@@ -228,19 +233,22 @@ func (h *Handle) BeforeBegin(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
+// hasSuspects reports whether some entry is suspect, other than those that deferRest has left to the watcher.
 func (l *ledger) hasSuspects() bool {
 	disruptions := l.w.tc.Disruptions()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if disruptions == l.calmAt && !l.hasLosses {
+	if disruptions == l.noSuspectsAt && !l.mayHaveSuspects {
 		return false // without a scan, which would cost a small transaction too much
 	}
 	for _, e := range l.markers {
-		if e.isSuspect(disruptions) && e.deferredAt != disruptions+1 {
+		isDeferred := e.deferredAt == disruptions+1
+		if e.isSuspect(disruptions) && !isDeferred {
 			return true
 		}
 	}
-	l.calmAt, l.hasLosses = disruptions, false
+	l.noSuspectsAt = disruptions
+	l.mayHaveSuspects = false
 	return false
 }
 

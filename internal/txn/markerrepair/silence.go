@@ -34,20 +34,22 @@ const (
 // A plain time limit would not do. While the broker is down, the check times out. If the write were then let
 // through, it would reach the restarted broker unchecked, just when a marker is most likely to be lost.
 type silence struct {
-	checks int
-	since  time.Time
-	gaveUp time.Time
+	checks int       // how many consecutive checks got no response
+	since  time.Time // when the first of them was recorded
+	gaveUp time.Time // when the ID last stopped waiting for a response, or zero
 }
 
+// isIgnored reports whether the ID has given up on a broker so recently that it still skips its checks.
 func (s *silence) isIgnored() bool { return !s.gaveUp.IsZero() && time.Since(s.gaveUp) < ignoredFor }
 
-// lasts records one check, and reports whether to stop waiting for a response.
-func (s *silence) lasts(wasSilent bool) bool {
+// recordCheck records whether one check got no response, and reports whether to stop waiting for one.
+func (s *silence) recordCheck(wasSilent bool) (isIgnored bool) {
 	if !wasSilent {
 		s.checks = 0
 		return false
 	}
-	if s.checks++; s.checks == 1 {
+	s.checks++
+	if s.checks == 1 {
 		s.since = time.Now()
 	}
 	if s.checks < silentChecks || time.Since(s.since) < silentFor {
@@ -67,7 +69,8 @@ func (l *ledger) responds(ctx context.Context, node int32) bool {
 	return l.w.tc.LaneOf(l.id).Do(ctx, query.APIVersionsCall(transport.Node(node))).Err == nil
 }
 
-// leaderError returns the error of a request to a partition's leader, which the next check may find elsewhere.
+// leaderError returns the error of a request to a partition's leader. It wraps a retriable one in ErrLeaderMoved, since
+// the next check may find the leader elsewhere.
 func leaderError(res transport.Result) error {
 	if res.Err != nil && res.Class.Retries() {
 		return fmt.Errorf("%w: %w", transport.ErrLeaderMoved, res.Err)
@@ -93,20 +96,23 @@ func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnSta
 		st, err := coordinator.Describe(bounded, l.w.tc.Lookup(), l.id)
 		cancel()
 		if ctx.Err() != nil || isFinal(err) {
-			silent.lasts(false)
+			silent.recordCheck(false)
 			if err == nil {
 				waiting.Over()
 			}
 			return st, err == nil
 		}
 		waiting.Failed(err, "transactional_id", l.id)
-		if silent.lasts(!coordinator.IsKafkaErr(err) && l.responds(ctx, node)) {
+		wasSilent := !coordinator.IsKafkaErr(err) && l.responds(ctx, node)
+		isIgnored := silent.recordCheck(wasSilent)
+		if isIgnored {
 			l.warnUnchecked(err)
 		}
 	}
 	return txnState{}, false
 }
 
+// warnUnchecked logs that the ID continues without a check. where holds further keys and values for the log.
 func (l *ledger) warnUnchecked(err error, where ...any) {
 	if errors.Is(err, kerr.UnsupportedVersion) {
 		return // such a broker does not have the bug

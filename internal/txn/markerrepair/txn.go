@@ -10,16 +10,21 @@ import (
 // Txn tracks where one transaction writes. Set its exported fields before the first call. The zero Txn
 // tracks nothing and admits every write.
 type Txn struct {
-	Handle   *Handle // of its session
+	Handle   *Handle // the handle of the transaction's session
 	Identity coordinator.Identity
 	TV2      bool
 
 	// The ledger's mu guards the fields below.
 
+	// hasEnded is set by End. Later writes are not tracked.
 	hasEnded bool
-	rejected bool // Admit has failed it, so that the next Begin can write a marker
-	heals    bool // its marker also decides a committed transaction
-	touches  map[partition]touch
+	// rejected is set if Admit has failed the transaction, so that the next Begin can write a marker.
+	rejected bool
+	// decidesLostCommit is set if the transaction's marker also decides an earlier, committed transaction whose own
+	// marker may be lost.
+	decidesLostCommit bool
+	// touches holds the partitions and groups that the transaction has been admitted to.
+	touches map[partition]touch
 }
 
 // openTxn is the transaction that the ledger's owner believes open. Unlike a Txn, it does not keep the
@@ -27,9 +32,10 @@ type Txn struct {
 type openTxn struct {
 	ident   identity
 	tv2     bool
-	touches map[partition]touch // the Txn's; nil if there is none
+	touches map[partition]touch // the same map as Txn.touches, or nil if no transaction is open
 }
 
+// isDescribedBy reports whether the coordinator's state is certainly that of the transaction, ongoing or ended.
 func (o openTxn) isDescribedBy(st txnState) bool {
 	isOngoing := st.IsOngoing() && st.Identity() == o.ident
 	// Before TV2, an end at this epoch may be an earlier transaction's, and an abort at the next another owner's.
@@ -42,7 +48,7 @@ func (o openTxn) mayHaveEndedUnseen(st txnState) bool {
 	return o.touches != nil && !o.tv2 && verdictOf(st) != Unknown
 }
 
-// ledger returns nil if the transaction is not tracked.
+// ledger returns the ledger of the transaction's ID, or nil if the transaction is not tracked.
 func (t *Txn) ledger() *ledger {
 	if t.Handle == nil {
 		return nil
@@ -77,7 +83,7 @@ func (t *Txn) Dropped(topic string) {
 	}
 	if len(p.dropped) < maxVisited && !slices.Contains(p.dropped, topic) {
 		p.dropped = append(p.dropped, topic)
-		if l.orphan {
+		if l.isLoopID {
 			l.w.outputs.add(topic)
 		}
 	}
@@ -95,7 +101,7 @@ func (t *Txn) Accepted(key coordinator.Partition) {
 	// After a takeover the entry is the successor's, and may be for t itself, whose lost marker has let this write in.
 	if len(l.markers) > 0 && l.owner.Value() == t.Handle {
 		delete(l.markers, key)
-		l.completeUpTo = l.serial // or the coordinator would not have begun t
+		l.completeUpTo = l.serial // the coordinator begins t only when all earlier transactions are complete
 	}
 	if touch, has := t.touches[key]; has && !touch.record.isKnown() {
 		touch.record.batches++
@@ -103,7 +109,7 @@ func (t *Txn) Accepted(key coordinator.Partition) {
 	}
 }
 
-// WroteAt records the offset of a record that a leader has accepted.
+// WroteAt records the offset of a record that a leader has accepted. The lowest offset in each partition is kept.
 func (t *Txn) WroteAt(key coordinator.Partition, offset int64) {
 	l := t.ledger()
 	if l == nil {
@@ -147,7 +153,8 @@ func (t *Txn) End(how Ending, nextSeqs map[coordinator.Partition]int32) {
 		l.expectLocked(key, expected{ended: txn, touch: touch, lastSeq: nextSeqs[key] - 1, since: now})
 	}
 	if l.open.ident == t.Identity {
-		l.open, l.mayTimeOut = openTxn{}, txn.isUntimed || txn.isInDoubt
+		l.open = openTxn{}
+		l.mayTimeOut = txn.isUntimed || txn.isInDoubt
 	}
 	touchMaps.Free(&t.touches)
 	t.hasEnded = true
@@ -161,28 +168,31 @@ func (l *ledger) expectLocked(key partition, e expected) {
 	l.putLocked(key, e)
 }
 
+// touchLocked records that t is about to write to a partition or group. offsets are those for a group.
 func (l *ledger) touchLocked(t *Txn, key partition, offsets Offsets) {
 	if t.hasEnded {
 		return
 	}
-	now, again := t.touches[key]
-	if !again {
-		now = touch{leaderEpoch: -1, disruptions: l.w.tc.Disruptions(), record: noRecord}
+	write, hasTouched := t.touches[key]
+	if !hasTouched {
+		write = touch{leaderEpoch: -1, disruptions: l.w.tc.Disruptions(), record: noRecord}
 		if !key.IsGroup() {
 			p, _ := partitionOf(l.w.tc.CachedTopic(key.Topic), key.Index)
-			now.leaderEpoch = p.LeaderEpoch
+			write.leaderEpoch = p.LeaderEpoch
 		}
 	}
-	now.offsets = now.offsets.with(offsets)
-	touchMaps.Set(&t.touches, key, now)
+	write.offsets = write.offsets.with(offsets)
+	touchMaps.Set(&t.touches, key, write)
 	if l.owner.Value() != t.Handle {
 		return
 	}
 	l.setTouchedLocked(key, true)
-	l.open, l.mayTimeOut = openTxn{t.Identity, t.TV2, t.touches}, true
+	l.open = openTxn{ident: t.Identity, tv2: t.TV2, touches: t.touches}
+	l.mayTimeOut = true
 	l.watchLocked() // so that a successor finds this ledger
 }
 
+// setTouchedLocked sets the touched flag of all entries that a write to key may decide.
 func (l *ledger) setTouchedLocked(key partition, touched bool) {
 	for key, e := range l.decidedWithLocked(key) {
 		e.touched = touched

@@ -15,15 +15,50 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
+// The watcher sorts each entry of a ledger into one of these states. No field stores the state: it follows from the
+// entry's age and flags, and from the netclient's count of disruptions.
+//
+//	touched   The open transaction may be writing there. The watcher does not poll for the entry.
+//	new       The entry is less than half a round old. The watcher does not poll for it, since a busy
+//	          session's next write will remove it.
+//	polled    Each round looks for signs of an outage there, with one Metadata request for all ledgers.
+//	suspect   The marker may be lost: see expected.isSuspect. Each round checks the ledger, and repairs it.
+//	settled   The entry has been polled until it is settledAfter old, and its outcome is known; or until it
+//	          is keepFor old. The round that finds this decides what becomes of the entry.
+//	dormant   The watcher has stopped polling, but keeps the entry in case of a disruption.
+//
+// These are the transitions:
+//
+//	from                   to        when
+//	(no entry)             new       a transaction ends
+//	(no entry)             suspect   a predecessor's transaction is entered, or one that isUntimed
+//	new                    polled    half a round has passed
+//	new, polled, dormant   suspect   the netclient counts a disruption
+//	polled                 settled   enough time has passed
+//	settled                suspect   the partition lacks a replica, and a check cannot confirm the marker
+//	settled                dormant   the transaction may not be complete, and a live session has the ID
+//	settled                removed   otherwise
+//	dormant                removed   the transaction is known to be complete, the session is gone, or keepFor has passed
+//	suspect                removed   a check confirms the marker, writes it, or gives up
+//	suspect                new       an empty transaction has repeated the marker, which can be lost too
+//	any                    touched   Admit lets the open transaction write there
+//	touched                removed   that write is accepted
+//	touched                new       the transaction ends without an accepted write, and queues in the same entry
+//	any                    removed   Handle.Confirm confirms the marker; or the session is gone and keepFor has passed
+//
+// There are two qualifications. An entry that is suspect only because of a disruption, or because it isUntimed, still
+// counts as new for the watcher until it is half a round old; Begin and Admit check it immediately. And an entry that is
+// inherited, or that a check has left in doubt, never counts as new: each round checks it unless it is touched.
+
 const (
 	// watchInterval is the time between two rounds of a watcher, and the limit of each step in one.
 	watchInterval = 10 * time.Second
-	// settledAfter is when the watcher stops polling for a marker if nothing has happened. A dead leader holds it
-	// back until the controller notices, after broker.session.timeout.ms (9 s by default).
+	// settledAfter is the age at which the watcher stops polling for a marker if nothing has happened. A dead leader
+	// delays the marker until the controller notices, after broker.session.timeout.ms (9 s by default).
 	settledAfter = 20 * time.Second
 	// keepFor limits how long a ledger outlasts its session, and how long an entry stays dormant.
 	keepFor = time.Hour
-
+	// concurrentChecks is how many ledgers a round checks concurrently.
 	concurrentChecks = 16
 )
 
@@ -46,13 +81,17 @@ type watcher struct {
 	errLostMarker error
 	standIn       StandIn
 
-	outputs outputs
-	surveys surveys
+	outputs outputs // the topics that the netclient's loops have written to
+	surveys surveys // what partition leaders have reported, shared by the checks of all ledgers
 
-	mu        sync.Mutex // guards what follows; acquired after ledger.mu
-	ledgers   map[*ledger]bool
-	byID      map[string]*ledger
+	mu sync.Mutex // guards what follows; acquired after ledger.mu
+	// ledgers is the set of ledgers that each round visits.
+	ledgers map[*ledger]bool
+	// byID holds the ledger that a new session of each transactional ID gets.
+	byID map[string]*ledger
+	// adoptions holds the loops' requests to look for the lost markers of dead members.
 	adoptions []*adoption
+	// scheduled is set while a round is running or waiting for its timer.
 	scheduled bool
 }
 
@@ -66,17 +105,20 @@ func watcherOf(env Env) *watcher {
 	})
 }
 
+// ledgerOf returns the ledger of a transactional ID. If there is none, it creates one and starts to watch it.
 func (w *watcher) ledgerOf(id string) *ledger {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byID[id] == nil {
 		l := &ledger{id: id, w: w, held: coordinator.NoIdentity, turn: make(chan struct{}, 1), watched: true}
-		w.byID[id], w.ledgers[l] = l, true
+		w.byID[id] = l
+		w.ledgers[l] = true
 		w.scheduleLocked()
 	}
 	return w.byID[id]
 }
 
+// add watches a ledger again that unwatchIfDone has removed. If the ID has a newer ledger, new sessions keep getting that.
 func (w *watcher) add(l *ledger) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -87,6 +129,7 @@ func (w *watcher) add(l *ledger) {
 	w.scheduleLocked()
 }
 
+// scheduleLocked starts the timer for the next round, unless one is scheduled or there is nothing to watch.
 func (w *watcher) scheduleLocked() {
 	if !w.scheduled && len(w.ledgers)+len(w.adoptions) > 0 {
 		w.scheduled = true
@@ -94,6 +137,8 @@ func (w *watcher) scheduleLocked() {
 	}
 }
 
+// round runs the adoptions, polls for the expected markers, and checks and repairs the ledgers that need it. It then
+// drops the ledgers that are no longer needed, and schedules the next round.
 func (w *watcher) round(ctx context.Context) {
 	defer w.surveys.clear()
 	w.adopt(ctx)
@@ -102,7 +147,7 @@ func (w *watcher) round(ctx context.Context) {
 	w.mu.Unlock()
 	var checks errgroup.Group
 	checks.SetLimit(concurrentChecks)
-	for _, l := range w.probe(ctx, ledgers) {
+	for _, l := range w.poll(ctx, ledgers) {
 		checks.Go(func() error {
 			l.repairIdle(ctx)
 			return nil
@@ -118,60 +163,64 @@ func (w *watcher) round(ctx context.Context) {
 	w.scheduleLocked()
 }
 
-// waiting returns the markers that no later write has dealt with for a while.
-func (l *ledger) waiting() (old map[partition]expected) {
+// entriesToPoll returns a copy of the entries that are neither touched, new nor dormant.
+func (l *ledger) entriesToPoll() (entries map[partition]expected) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for key, e := range l.markers {
 		isNew := e.loss == lossUnchecked && !e.inherited && time.Since(e.since) < watchInterval/2
-		isAsleep := e.isDormant && !e.isSuspect(l.w.tc.Disruptions())
-		if e.touched || isNew || isAsleep {
+		if e.touched || isNew || e.staysDormant(l.w.tc.Disruptions()) {
 			continue
 		}
-		if old == nil {
-			old = make(map[partition]expected)
+		if entries == nil {
+			entries = make(map[partition]expected)
 		}
-		old[key] = e
+		entries[key] = e
 	}
-	return old
+	return entries
 }
 
-// probe forgets the markers that have settled, and returns the ledgers that need a check. It sends one
-// Metadata request for all of them, and none if every session is busy.
-func (w *watcher) probe(ctx context.Context, ledgers []*ledger) (suspects []*ledger) {
-	waiting := make(map[*ledger]map[partition]expected)
+// poll looks for signs of an outage, settles the entries that have none, and returns the ledgers that need a check.
+// It sends one Metadata request for all ledgers, and none if every session is busy.
+func (w *watcher) poll(ctx context.Context, ledgers []*ledger) (toCheck []*ledger) {
+	polled := make(map[*ledger]map[partition]expected)
 	for _, l := range ledgers {
-		if old := l.waiting(); len(old) > 0 || l.repairing.Load() {
-			waiting[l] = old
+		entries := l.entriesToPoll()
+		if len(entries) > 0 || l.repairing.Load() {
+			polled[l] = entries
 		}
 	}
-	if len(waiting) == 0 {
+	if len(polled) == 0 {
 		return nil
 	}
 	repairs := w.tc.Repairs(ctx, "")
-	if repairs && w.noteOutages(ctx, waiting) != nil {
-		return slices.Collect(maps.Keys(waiting))
-	}
-	for l, old := range waiting {
-		if !l.settle(old, repairs && l.liveOwner() != nil) || l.repairing.Load() {
-			suspects = append(suspects, l)
+	if repairs {
+		if err := w.noteOutages(ctx, polled); err != nil {
+			return slices.Collect(maps.Keys(polled))
 		}
 	}
-	return suspects
+	for l, entries := range polled {
+		mayWrite := repairs && l.liveOwner() != nil
+		needsCheck := l.settle(entries, mayWrite)
+		if needsCheck || l.repairing.Load() {
+			toCheck = append(toCheck, l)
+		}
+	}
+	return toCheck
 }
 
 // noteOutages looks for the disruptions that idle sessions do not notice, because they send nothing. It also
-// notes in waiting which partitions lack a replica.
-func (w *watcher) noteOutages(ctx context.Context, waiting map[*ledger]map[partition]expected) error {
+// notes in polled which partitions lack a replica.
+func (w *watcher) noteOutages(ctx context.Context, polled map[*ledger]map[partition]expected) error {
 	var names []string
-	for _, old := range waiting {
-		for key := range old {
+	for _, entries := range polled {
+		for key := range entries {
 			if !key.IsGroup() {
 				names = append(names, key.Topic)
 			}
 		}
 	}
-	lane, target := w.route(waiting)
+	lane, target := w.route(polled)
 	ctx, cancel := context.WithTimeout(ctx, watchInterval)
 	defer cancel()
 	topics, brokers, err := lane.Leaders(ctx, target, names...)
@@ -182,24 +231,29 @@ func (w *watcher) noteOutages(ctx context.Context, waiting map[*ledger]map[parti
 		node, err := w.tc.Coordinator(ctx, target)
 		return err != nil || !slices.Contains(brokers, node)
 	}
-	down, moved := false, false
-	for l, old := range waiting {
-		down = down || isDown(transport.TxnCoordinator(l.id))
-		for key, e := range old {
-			p, _ := partitionOf(topics[key.Topic], key.Index)
-			unchecked := e.loss == lossUnchecked && e.leaderEpoch >= 0
+	var sawOutage, sawNewLeaderEpoch bool
+	for l, entries := range polled {
+		sawOutage = sawOutage || isDown(transport.TxnCoordinator(l.id))
+		for key, e := range entries {
 			if key.IsGroup() {
-				down = down || isDown(transport.GroupCoordinator(key.Topic))
+				sawOutage = sawOutage || isDown(transport.GroupCoordinator(key.Topic))
 			}
-			down = down || unchecked && p.Leader < 0
-			moved = moved || unchecked && p.LeaderEpoch != e.leaderEpoch
-			e.found.isShort = unchecked && !p.InSync
-			old[key] = e
+			p, _ := partitionOf(topics[key.Topic], key.Index)
+			// The metadata matters only if no check has judged the entry, and it has a leader epoch to compare.
+			isComparable := e.loss == lossUnchecked && e.leaderEpoch >= 0
+			if isComparable && p.Leader < 0 {
+				sawOutage = true
+			}
+			if isComparable && p.LeaderEpoch != e.leaderEpoch {
+				sawNewLeaderEpoch = true
+			}
+			e.found.lacksReplica = isComparable && !p.InSync
+			entries[key] = e
 		}
 	}
-	if down { // the broker may have coordinated any group as well
+	if sawOutage { // the broker may have coordinated any group as well
 		w.tc.NoteOutage()
-	} else if moved {
+	} else if sawNewLeaderEpoch {
 		w.tc.NoteDisruption()
 	}
 	return nil
@@ -208,9 +262,9 @@ func (w *watcher) noteOutages(ctx context.Context, waiting map[*ledger]map[parti
 // route returns where to send a round's Metadata request. No leader epoch shows that a group's coordinator has
 // restarted between two rounds. But the connection that has carried the offsets is then broken, so the request
 // uses that one. If there are several, each round takes one at random.
-func (w *watcher) route(waiting map[*ledger]map[partition]expected) (*transport.Lane, transport.Target) {
-	for l, old := range waiting {
-		for key, e := range old {
+func (w *watcher) route(polled map[*ledger]map[partition]expected) (*transport.Lane, transport.Target) {
+	for l, entries := range polled {
+		for key, e := range entries {
 			if !key.IsGroup() || e.isSuspect(w.tc.Disruptions()) {
 				continue
 			}
@@ -223,45 +277,49 @@ func (w *watcher) route(waiting map[*ledger]map[partition]expected) (*transport.
 	return w.tc.Lookup(), transport.AnyNode()
 }
 
-// settle forgets the markers that have settled, and reports whether there is no reason to check the others.
+// settle removes the polled entries that have settled, and reports whether one of the others needs a check.
 //
 // Nothing has shown that the last transaction of an idle ID is complete, and asking would cost a request per
 // coordinator. Its marker may still wait, say for a dead leader that the controller has not fenced yet. So while
-// mayWrite is set, its entries only become dormant, and the next disruption has them checked.
-func (l *ledger) settle(old map[partition]expected, mayWrite bool) (calm bool) {
+// mayWrite is set, which means that a live session has the ID, those entries only become dormant, and the next
+// disruption makes them suspect.
+func (l *ledger) settle(polled map[partition]expected, mayWrite bool) (needsCheck bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	calm = true
-	for key, e := range old {
+	for key, e := range polled {
 		age := time.Since(e.since)
-		isSettled := age >= settledAfter && !e.some(func(e expected) bool { return e.verdict == Unknown }) || age >= keepFor
+		lacksVerdict := e.some(func(e expected) bool { return e.verdict == Unknown })
+		isSettled := (age >= settledAfter && !lacksVerdict) || age >= keepFor
+		isOutdated := l.markers[key].serial != e.serial // the entry was replaced or removed during the poll
+		mayBeIncomplete := e.serial > l.completeUpTo
 		switch {
 		case e.inherited, e.isSuspect(l.w.tc.Disruptions()):
-			calm = false
-		case isSettled && e.found.isShort:
+			needsCheck = true
+		case isSettled && e.found.lacksReplica:
 			// Below min.insync.replicas the marker waits, and is dropped if the last replica fails too.
-			calm = false
-		case !isSettled || l.markers[key].serial != e.serial:
-		case mayWrite && e.serial > l.completeUpTo:
-			e = l.markers[key]
-			e.isDormant = true
-			l.markers[key] = e
+			needsCheck = true
+		case !isSettled || isOutdated:
+			// The next round looks at it again.
+		case mayWrite && mayBeIncomplete:
+			current := l.markers[key]
+			current.isDormant = true
+			l.markers[key] = current
 		default:
 			delete(l.markers, key)
 		}
 	}
-	return calm
+	return needsCheck
 }
 
 // repairIdle checks the ledger, and repairs by an empty transaction if no other is open.
 func (l *ledger) repairIdle(round context.Context) {
 	ctx, cancel := context.WithTimeout(round, watchInterval)
 	defer cancel()
-	if l.take(ctx) != nil {
+	if err := l.takeTurn(ctx); err != nil {
 		return
 	}
-	defer l.release()
-	if l.finishEmpty(ctx) != nil {
+	defer l.releaseTurn()
+	if err := l.finishEmpty(ctx); err != nil {
 		return
 	}
 	l.repairing.Store(false)
@@ -269,7 +327,9 @@ func (l *ledger) repairIdle(round context.Context) {
 	if err != nil {
 		return
 	}
-	if len(l.repairable(st.ProducerID, Committed))+len(l.repairable(st.ProducerID, Aborted)) > 0 {
+	lostCommits := l.repairable(st.ProducerID, Committed)
+	lostAborts := l.repairable(st.ProducerID, Aborted)
+	if len(lostCommits) > 0 || len(lostAborts) > 0 {
 		// The check may have spent its time waiting for a broker, and an interrupted empty commit is dangerous.
 		ctx, cancel := context.WithTimeout(round, watchInterval)
 		defer cancel()
@@ -289,8 +349,8 @@ func (l *ledger) warnOfLosses() {
 	for key, e := range l.markers {
 		// Before TV2, what is pending in a group may be a later transaction's, and an operator would act on the verdict.
 		sharesEpoch := key.IsGroup() && !e.tv2
-		mayBeOpenOnes := sharesEpoch && e.touched
-		if e.loss == lossCertain && !e.warned && !mayBeOpenOnes {
+		mayBeOpenTxn := sharesEpoch && e.touched
+		if e.loss == lossCertain && !e.warned && !mayBeOpenTxn {
 			e.warned = true
 			l.markers[key] = e
 			if sharesEpoch {
@@ -302,15 +362,17 @@ func (l *ledger) warnOfLosses() {
 	}
 }
 
-// unwatchIfDone removes the ledger from the watcher if it holds nothing that a later session could use.
+// unwatchIfDone removes the entries that are no longer needed. It then removes the ledger from the watcher if it holds
+// nothing that a later session could use.
 func (l *ledger) unwatchIfDone() {
 	live := l.liveOwner() != nil
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	maps.DeleteFunc(l.markers, func(_ partition, e expected) bool {
 		isExpired := time.Since(e.since) > keepFor
-		if e.isDormant && !e.isSuspect(l.w.tc.Disruptions()) {
-			return isExpired || !live || e.serial <= l.completeUpTo
+		if e.staysDormant(l.w.tc.Disruptions()) {
+			isComplete := e.serial <= l.completeUpTo
+			return isExpired || !live || isComplete
 		}
 		return isExpired && !live
 	})
@@ -319,9 +381,9 @@ func (l *ledger) unwatchIfDone() {
 	}
 	expectedMaps.Free(&l.markers)
 	p := l.previous
-	mayBeReplaced := live && (l.orphan || l.open.touches != nil) // its successor on this netclient must find the ledger
+	mayBeReplaced := live && (l.isLoopID || l.open.touches != nil) // its successor on this netclient must find the ledger
 	hasRecentPredecessor := p != nil && time.Since(p.at) < keepFor
-	needsPredecessor := hasRecentPredecessor && (l.orphan || len(p.listed) > 0)
+	needsPredecessor := hasRecentPredecessor && (l.isLoopID || len(p.listed) > 0)
 	if mayBeReplaced || needsPredecessor || l.repairing.Load() {
 		return
 	}

@@ -15,12 +15,15 @@ import (
 // buffers the record, and the transaction starts when its first request reaches the coordinator.
 const recordLead = 500 * time.Millisecond
 
-// applyProducer concludes the check of key, in whose partition p, the ID's producer, has an open transaction.
+// applyProducer concludes the check of key after the leader has reported p, an open transaction of the entry's producer
+// ID. in is the partition that has it: key itself, or for a group a partition of __consumer_offsets. If the marker is
+// lost, applyProducer writes it, provided that its outcome is known and that it would decide no other transaction.
 func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, leader int32, p transport.Producer) error {
 	if err := c.describeOnce(ctx); err != nil {
 		return err
 	}
-	e, now := c.entries[key], c.st.Identity()
+	e := c.entries[key]
+	now := c.st.Identity()
 	isCurrent := now == identity{ID: p.ProducerID, Epoch: int16(p.ProducerEpoch)}
 	if isCurrent {
 		// The owner may have begun a transaction since the coordinator was queried, and p would be that one.
@@ -28,7 +31,8 @@ func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, lead
 		if err != nil {
 			return err
 		}
-		if st.State != c.st.State || st.StartTimestamp != c.st.StartTimestamp || st.ProducerEpoch != now.Epoch {
+		hasChanged := st.State != c.st.State || st.StartTimestamp != c.st.StartTimestamp || st.ProducerEpoch != now.Epoch
+		if hasChanged {
 			c.record(key, lossUndecided)
 			return nil
 		}
@@ -37,9 +41,9 @@ func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, lead
 	// Before TV2, the open transaction has the epoch of earlier ones. It can be in a group's partition
 	// without having touched the group, because groups share partitions.
 	mayBeHere := e.touched || c.st.Lists(in.Topic, in.Index)
-	isLive := isCurrent && c.st.IsOngoing() && mayBeHere
-	txn, ours := c.transactionOf(e, p, key.IsGroup(), isLive)
-	if !ours {
+	isLive := isCurrent && c.st.IsOngoing() && mayBeHere // p may be the transaction that is ongoing now
+	txn, isEnded := c.transactionOf(e, p, key.IsGroup(), isLive)
+	if !isEnded {
 		c.confirm(key)
 		return nil
 	}
@@ -68,10 +72,13 @@ func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, lead
 	// A predecessor that is not fenced may begin another transaction with that epoch at any time.
 	isUnfenced := e.inherited && isCurrent
 	decidesAnother := sharesEpoch || isJoined || isUnfenced
-	if txn.verdict != Unknown && !decidesAnother && c.writeMarker(ctx, in, leader, p, txn) {
-		c.report(key, leader, txn, lossCertain, e.inherited)
-		c.confirm(key)
-		return nil
+	if txn.verdict != Unknown && !decidesAnother {
+		isWritten := c.writeMarker(ctx, in, leader, p, txn)
+		if isWritten {
+			c.report(key, leader, txn, lossCertain, e.inherited)
+			c.confirm(key)
+			return nil
+		}
 	}
 	c.recordLoss(key, txn, lossCertain)
 	return nil
@@ -88,15 +95,16 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 	// After one, the session bumps the epoch, so the open transaction would have another.
 	hasSequence := !e.tv2 && !isGroup && e.lastSeq >= 0
 	hasNoStrayWrite := e.verdict == Committed || isLive
-	grown := hasSequence && hasNoStrayWrite && p.LastSequence != e.lastSeq
-	mayBeIdentified := e.tv2 || !isGroup && e.verdict == Committed // by its epoch, or by a commit's sequence number if known
+	hasLaterWrites := hasSequence && hasNoStrayWrite && p.LastSequence != e.lastSeq
+	// The epoch identifies a transaction under TV2. Before TV2, a commit's last sequence number does, if it is known.
+	mayBeIdentified := e.tv2 || (!isGroup && e.verdict == Committed)
 	switch {
 	case e.record.begins(p.CurrentTxnStartOffset):
 		if epoch > e.ident.Epoch && e.laterHasEpoch(epoch) { // one marker will decide both
 			e.verdict = e.unverifiedVerdict()
 		}
 		return e.ended, true
-	case e.record.precedes(p.CurrentTxnStartOffset), epoch > e.ident.Epoch, grown:
+	case e.record.precedes(p.CurrentTxnStartOffset), epoch > e.ident.Epoch, hasLaterWrites:
 		return ended{}, false
 	case isLive && isGroup && p.LastTimestamp >= c.st.StartTimestamp:
 		return ended{}, false
@@ -109,6 +117,7 @@ func (c *markerCheck) transactionOf(e expected, p transport.Producer, isGroup, i
 	return e.ended, true
 }
 
+// laterHasEpoch reports whether one of the entry's later transactions has the producer epoch.
 func (e expected) laterHasEpoch(epoch int16) bool {
 	return slices.ContainsFunc(e.later, func(later expected) bool { return later.ident.Epoch == epoch })
 }
@@ -121,7 +130,8 @@ func (e expected) laterHasEpoch(epoch int16) bool {
 // time tells them apart: in that case the open transaction's records are older than the committed one.
 func (c *markerCheck) inheritedTransaction(e expected, p transport.Producer, isLive bool) (ended, bool) {
 	c.mu.Lock()
-	tookOver, exclusive := c.held != coordinator.NoIdentity, c.exclusive
+	tookOver := c.held != coordinator.NoIdentity
+	exclusive := c.exclusive
 	c.mu.Unlock()
 	epoch := int16(p.ProducerEpoch)
 	isRecent := p.LastTimestamp >= e.start-recordLead.Milliseconds()
@@ -166,7 +176,8 @@ func (e expected) unverifiedVerdict() Verdict {
 	return e.verdict
 }
 
-// applyBlocked concludes the check of key when some transaction stays open there, and the ACLs do not show whose.
+// applyBlocked concludes the check of key when some transaction stays open there, and the ACLs do not show whose. It
+// records a possible loss if the outcome is safe to repeat. Otherwise it logs the case and removes the entry.
 func (c *markerCheck) applyBlocked(key partition) {
 	e := c.entries[key]
 	c.mu.Lock()
@@ -174,7 +185,8 @@ func (c *markerCheck) applyBlocked(key partition) {
 	mayBeElsewhere := e.isPresumed() && !c.exclusive
 	mayBePredecessors := e.found.offsets != offsetsBehind && c.previous.contradicts(e.ended)
 	c.mu.Unlock()
-	if e.verdict = e.unverifiedVerdict(); e.verdict != Unknown && !mayBeElsewhere && !mayBePredecessors {
+	e.verdict = e.unverifiedVerdict()
+	if e.verdict != Unknown && !mayBeElsewhere && !mayBePredecessors {
 		c.recordLoss(key, e.ended, lossPossible)
 		return
 	}
@@ -209,14 +221,15 @@ func (l *ledger) observe(st txnState) {
 		l.previous.learn(st)
 	}
 	for key, e := range l.markers {
-		if e.learnAll(st) {
+		hasLearned := e.learnAll(st)
+		if hasLearned {
 			e.since = time.Now()
 			l.markers[key] = e
 		}
 	}
 }
 
-// learnAll is learn for all transactions of an entry.
+// learnAll calls learn for each transaction of the entry, and reports whether one of them took its verdict from st.
 func (e *expected) learnAll(st txnState) bool {
 	hasLearned := e.learn(st)
 	e.later = slices.Clone(e.later)
@@ -235,6 +248,7 @@ func (e *ended) learn(st txnState) bool {
 	return true
 }
 
+// isDescribedBy reports whether the coordinator's state is that of this transaction, and not of a later one.
 func (e *ended) isDescribedBy(st txnState) bool {
 	switch now := st.Identity(); {
 	case e.start != 0: // only that tells apart the transactions of a client that keeps its epoch
