@@ -28,12 +28,12 @@ const batchLockWait = 25 * time.Millisecond
 type attempt struct {
 	transaction
 	dialect sqltext.Dialect
-	release func()
-	limits  *lockLimits // only on MySQL
-	canary  *canary     // only on MySQL, from before the function's first call until the commit
+	release func()      // ends the turn on SQLite, and the transaction's context on MySQL
+	limits  *lockLimits // set only on MySQL
+	canary  *canary     // set only on MySQL, from before the function's first call until the commit
 
-	applied       int  // records for which the function has succeeded
-	hasShortWaits bool // a lock wait fails before the call times out
+	applied       int  // the number of records for which the application's function has succeeded
+	hasShortWaits bool // a wait for a lock fails before the call times out
 }
 
 // newAttempt begins a transaction. The caller must close it.
@@ -41,7 +41,8 @@ func (h *handler) newAttempt(ctx context.Context) (_ *attempt, err error) {
 	a := &attempt{dialect: h.box.table.Dialect, release: func() {}}
 	switch a.dialect {
 	case sqltext.SQLite:
-		if a.release, err = h.pace.turns.take(ctx); err != nil {
+		a.release, err = h.pace.turns.take(ctx)
+		if err != nil {
 			return nil, err
 		}
 		a.hasShortWaits = true // the function has the only lock
@@ -50,23 +51,27 @@ func (h *handler) newAttempt(ctx context.Context) (_ *attempt, err error) {
 		a.release = a.limits.close
 	case sqltext.Postgres:
 	}
-	if a.transaction, err = h.begin(ctx); err != nil {
+	a.transaction, err = h.begin(ctx)
+	if err != nil {
 		a.release()
 		return nil, err
 	}
 	return a, nil
 }
 
+// Commit restores the connection's lock timeouts, and then commits.
 func (a *attempt) Commit() error {
 	a.limits.restore()
 	return a.Tx.Commit()
 }
 
+// Rollback restores the connection's lock timeouts, and then rolls back.
 func (a *attempt) Rollback() error {
 	a.limits.restore()
 	return a.Tx.Rollback()
 }
 
+// close rolls the transaction back unless it has ended, and releases what newAttempt has acquired.
 func (a *attempt) close() {
 	_ = a.Rollback()
 	a.release()

@@ -18,9 +18,9 @@ type Box struct {
 	config
 	table sqltext.Table
 	group string
-	err   error
+	err   error // why the arguments of New were invalid, or nil
 
-	inserts *sync.Map // PostgreSQL's statements, by their postgresInsert
+	inserts *sync.Map // caches the text of PostgreSQL's INSERT for each postgresInsert
 }
 
 // Opt is an option for New. If one is given twice, the last one wins.
@@ -35,7 +35,7 @@ type config struct {
 	keepFor        time.Duration
 	trimEvery      time.Duration
 	idleTimeout    time.Duration
-	hasIdleTimeout bool
+	hasIdleTimeout bool // IdleTimeout was given, so the default does not apply
 
 	batchesAtAnyIsolation bool
 }
@@ -66,7 +66,10 @@ func TrimEvery(d time.Duration) Opt { return opt(func(c *config) { c.trimEvery =
 // Other databases have no such setting for a single transaction, so the option is invalid there. Give the
 // inbox's connections an idle_transaction_timeout on MariaDB, or a wait_timeout on MySQL.
 func IdleTimeout(d time.Duration) Opt {
-	return opt(func(c *config) { c.idleTimeout, c.hasIdleTimeout = d, true })
+	return opt(func(c *config) {
+		c.idleTimeout = d
+		c.hasIdleTimeout = true
+	})
 }
 
 // BatchAtAnyIsolation lets records share a SQL transaction on MySQL and MariaDB even if they then share a
@@ -112,11 +115,13 @@ func New(d outbox.Dialect, group string, opts ...Opt) *Box {
 	return &Box{config: cfg, table: table, group: group, err: err, inserts: new(sync.Map)}
 }
 
+// isText reports whether s is valid UTF-8 without NUL, and so fits a text column.
 func isText(s string) bool { return utf8.ValidString(s) && !strings.Contains(s, "\x00") }
 
 // Err returns an error that wraps [ErrInvalid] if the arguments of New were invalid.
 func (b *Box) Err() error { return fail("new", b.check()) }
 
+// check returns an error unless New has created the Box from valid arguments.
 func (b *Box) check() error {
 	switch {
 	case b != nil && b.err != nil:
@@ -127,9 +132,13 @@ func (b *Box) check() error {
 	return nil
 }
 
+// checkWith is like check, but also rejects a nil database.
 func (b *Box) checkWith(db *sql.DB) error {
-	if err := b.check(); err != nil || db != nil {
+	if err := b.check(); err != nil {
 		return err
 	}
-	return invalidf("the database is nil")
+	if db == nil {
+		return invalidf("the database is nil")
+	}
+	return nil
 }

@@ -67,13 +67,18 @@ import (
 // call is one call of a handler. Usually it takes one SQL transaction.
 type call struct {
 	loopcall.Call
-	handler                *handler
-	timeLimit, idleTimeout time.Duration
+	handler *handler
+	// timeLimit is how long the call may work before it commits the finished records and tries to leave the rest.
+	timeLimit time.Duration
+	// idleTimeout is how long a transaction may idle on PostgreSQL (rule 6), or 0 for the connection's own setting.
+	idleTimeout time.Duration
 
-	records    []*kgo.Record // those that are not done yet
-	marks      []mark        // of records
-	origins    origins
-	isSkipping bool // all records of the last transaction had marks, so the function's pace may not matter
+	records []*kgo.Record // the records that are not done yet
+	marks   []mark        // marks[i] is the mark of records[i]
+	origins origins       // the marks of the replayed records' originals (rule 17)
+	// isSkipping is set if all records of the last transaction had marks. The next ones probably have marks too, so
+	// the function's pace does not limit how many are tried.
+	isSkipping bool
 	checks     checks
 }
 
@@ -85,16 +90,24 @@ func (c *call) run(ctx context.Context) error {
 			return c.Misused(*err)
 		}
 	}
-	began, total := time.Now(), len(c.records)
-	for size := total; len(c.records) > 0; {
-		if len(c.records) < total && time.Since(began) > c.timeLimit && c.Leave(len(c.records)) {
-			return nil
+	began := time.Now()
+	total := len(c.records)
+	size := total
+	for len(c.records) > 0 {
+		hasProgressed := len(c.records) < total
+		if hasProgressed && time.Since(began) > c.timeLimit {
+			hasLeft := c.Leave(len(c.records))
+			if hasLeft {
+				return nil
+			}
 		}
 		done, next, err := c.transact(ctx, min(size, len(c.records), maxMarks))
 		if err != nil {
 			return err
 		}
-		c.records, c.marks, size = c.records[done:], c.marks[done:], next
+		c.records = c.records[done:]
+		c.marks = c.marks[done:]
+		size = next
 	}
 	return nil
 }
@@ -102,9 +115,12 @@ func (c *call) run(ctx context.Context) error {
 // transact tries the first n records in one transaction. It returns how many are done, and how many to
 // try next.
 func (c *call) transact(ctx context.Context, n int) (done, next int, err error) {
-	fits := c.handler.pace.size()
-	if fits > 1 && n > 1 && !c.mayBatch(ctx) { // rule 16
-		fits = 1
+	fits := c.handler.pace.size() // 0 before the handler's first commit
+	if fits > 1 && n > 1 {
+		mayBatch := c.mayBatch(ctx) // rule 16
+		if !mayBatch {
+			fits = 1
+		}
 	}
 	tx, err := c.handler.newAttempt(ctx)
 	if errors.Is(err, ErrInvalid) {
@@ -137,37 +153,47 @@ func (c *call) transact(ctx context.Context, n int) (done, next int, err error) 
 		return 1, 1, c.probe(ctx, tx, inserted == 0)
 	case inserted == 0:
 		return n, 2 * n, c.skip(ctx, tx, n)
-	case inserted != int64(n): // Exec does not tell which
+	case inserted != int64(n): // only some marks are new, and Exec does not tell which
 		return 0, max(n/2, 1), c.checkCount(inserted, n)
 	case n > max(fits, 1):
 		// In particular, the first transaction has one record. A function that commits it by mistake is
 		// then found out before it has committed the marks of records that it has not seen.
 		return 0, max(fits, 1), nil
 	case n > 1:
-		if mayBatch, err := c.confirmBatch(ctx, tx); !mayBatch {
+		mayBatch, err := c.confirmBatch(ctx, tx)
+		if !mayBatch {
 			return 0, 1, err
 		}
 	}
+	return c.applyAndCommit(ctx, tx, n, fits == 0)
+}
 
+// applyAndCommit calls the application's function for the first n records, whose marks tx has inserted, and commits
+// those that finish in time. isFirst is set before the handler's first commit. The results are those of transact.
+func (c *call) applyAndCommit(ctx context.Context, tx *attempt, n int, isFirst bool) (done, next int, err error) {
 	if err := c.prepare(ctx, tx, c.marks[:n]); err != nil {
 		return 0, 0, err
 	}
 	began := time.Now()
-	if done, err = c.apply(ctx, tx, n); err != nil {
-		return c.failed(ctx, tx, done, n, err)
+	done, err = c.apply(ctx, tx, n)
+	if err != nil {
+		return c.rollBackFailed(ctx, tx, done, n, err)
 	}
-	// Aim at half the limit, because removing the marks of unfinished records is slow.
-	pace := int64(done) * int64(c.timeLimit/2) / int64(max(time.Since(began), 1))
-	if err := c.commit(ctx, tx, c.marks[done:n]); errors.Is(err, errMarksHidden) { // rule 8
-		return 0, int(max(pace, 1)), nil
-	} else if done > 1 && sqltext.IsConflict(err) { // rule 11, at a deferred constraint
+	// At this pace, fits records take half the limit. Aim at that, because removing the marks of unfinished records is slow.
+	fits := int64(done) * int64(c.timeLimit/2) / int64(max(time.Since(began), 1))
+	fits = max(fits, 1)
+	err = c.commit(ctx, tx, c.marks[done:n])
+	switch {
+	case errors.Is(err, errMarksHidden): // rule 8
+		return 0, int(fits), nil
+	case done > 1 && sqltext.IsConflict(err): // rule 11, at a deferred constraint
 		return 0, c.handler.pace.shrink(done), nil
-	} else if err != nil {
+	case err != nil:
 		return 0, 0, err
 	}
-	c.checks.committed(c.marks[:done])
-	c.handler.pace.fits.Store(min(max(pace, 1), maxMarks))
-	if fits == 0 {
+	c.checks.recordCommit(c.marks[:done])
+	c.handler.pace.fits.Store(min(fits, maxMarks))
+	if isFirst {
 		return done, maxMarks, nil
 	}
 	return done, 2 * done, nil
@@ -187,10 +213,11 @@ func (c *call) skip(ctx context.Context, tx *attempt, n int) error {
 	if err := tx.Commit(); err != nil {
 		return retriable("commit", err)
 	}
-	c.checks.committed(c.marks[:n])
+	c.checks.recordCommit(c.marks[:n])
 	return nil
 }
 
+// checkCount ends Run if the driver has reported an impossible number of inserted rows.
 func (c *call) checkCount(inserted int64, marks int) error {
 	if inserted < 0 || inserted > int64(marks) {
 		return c.Misused(fail("mark", invalidf("the driver reports %d affected rows for %d marks", inserted, marks)))
@@ -207,15 +234,20 @@ func (c *call) prepare(ctx context.Context, tx *attempt, inserted []mark) error 
 	return retriable("mark", err)
 }
 
-// apply calls the application's function for up to n records, and returns how many have succeeded.
+// apply calls the application's function for up to n records, and returns how many have succeeded. It stops at the
+// first error, and starts no further record after the time limit.
 func (c *call) apply(ctx context.Context, tx *attempt, n int) (done int, _ error) {
-	for began := time.Now(); done < n && (done == 0 || time.Since(began) <= c.timeLimit); done++ {
+	began := time.Now()
+	for ; done < n; done++ {
+		if done > 0 && time.Since(began) > c.timeLimit {
+			break
+		}
 		if ctx.Err() != nil {
 			return done, context.Cause(ctx)
 		}
 		if done == 1 { // rule 11
 			if err := tx.limitLockWaits(ctx, batchLockWait); err != nil {
-				return done, c.ended(ctx, "handle", err)
+				return done, c.classify(ctx, "handle", err)
 			}
 		}
 		if err := tx.handle(c.ForHandler(ctx, c.records[done])); err != nil {
@@ -240,17 +272,20 @@ func (c *call) probe(ctx context.Context, tx *attempt, isMarked bool) error {
 		return err
 	}
 	_, err := c.apply(ctx, tx, 1)
-	if err == nil || isMarked && isDuplicateKey(err) {
-		return c.ended(ctx, "roll back", tx.Rollback())
+	if err == nil || (isMarked && isDuplicateKey(err)) {
+		return c.classify(ctx, "roll back", tx.Rollback())
 	}
-	_, _, err = c.failed(ctx, tx, 0, 1, err)
+	_, _, err = c.rollBackFailed(ctx, tx, 0, 1, err)
 	return err
 }
 
-// failed rolls back a transaction of n records whose i-th has failed. Its results are those of transact.
-func (c *call) failed(ctx context.Context, tx *attempt, i, n int, cause error) (done, next int, _ error) {
-	lost := tx.Rollback()
-	if errors.Is(ctx.Err(), context.DeadlineExceeded) || ctx.Err() == nil && sqltext.IsTimeout(cause) {
+// rollBackFailed rolls back a transaction of n records in which the record at index i has failed with cause. It
+// decides whether to try fewer records, reject the record, or fail the call. Its results are those of transact.
+func (c *call) rollBackFailed(ctx context.Context, tx *attempt, i, n int, cause error) (done, next int, _ error) {
+	rollbackErr := tx.Rollback()
+	callTimedOut := errors.Is(ctx.Err(), context.DeadlineExceeded)
+	statementTimedOut := ctx.Err() == nil && sqltext.IsTimeout(cause)
+	if callTimedOut || statementTimedOut {
 		c.handler.pace.noteTimeout()
 		if !tx.hasShortWaits { // rule 11
 			cause = txnloop.Retriable(cause)
@@ -259,9 +294,9 @@ func (c *call) failed(ctx context.Context, tx *attempt, i, n int, cause error) (
 	switch {
 	case ctx.Err() != nil: // a rollback may then fail on a healthy connection, and a record that hangs is at fault
 		return 0, 0, c.errorOf(i, cause)
-	case lost != nil && !sqltext.IsTimeout(cause): // after which pgdriver closes its connection
+	case rollbackErr != nil && !sqltext.IsTimeout(cause): // after a timeout, pgdriver closes its connection itself
 		// The cause is likely the lost connection, so not even a rejection counts.
-		return 0, 0, fmt.Errorf("%w, after: %w", c.ended(ctx, "roll back", lost), c.errorOf(i, cause))
+		return 0, 0, fmt.Errorf("%w, after: %w", c.classify(ctx, "roll back", rollbackErr), c.errorOf(i, cause))
 	case i > 0 && mayBeConflict(cause): // rule 11
 		return 0, c.handler.pace.shrink(i), nil
 	case !isRejection(cause):
@@ -277,16 +312,18 @@ func (c *call) failed(ctx context.Context, tx *attempt, i, n int, cause error) (
 // out by the marks.
 func (c *call) commit(ctx context.Context, tx *attempt, unfinished []mark) error {
 	if err := c.removeMarks(ctx, tx, unfinished); err != nil {
-		return c.ended(ctx, "mark", err)
+		return c.classify(ctx, "mark", err)
 	}
 	if err := c.deleteCanary(ctx, tx); err != nil {
 		return err
 	}
-	return c.ended(ctx, "commit", tx.Commit())
+	return c.classify(ctx, "commit", tx.Commit())
 }
 
-// ended classifies an error, or nil, of a statement that follows the application's function.
-func (c *call) ended(ctx context.Context, op string, err error) error {
+// classify turns the error of a statement that follows the application's function into the call's error. That ends Run
+// if the function has ended the transaction, is an ordinary failure if the function's writes have caused it, and is
+// otherwise Retriable. classify returns nil if err is nil.
+func (c *call) classify(ctx context.Context, op string, err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -301,6 +338,7 @@ func (c *call) ended(ctx context.Context, op string, err error) error {
 	return retriable(op, err)
 }
 
+// errorOf attributes err to the record at index i. A transient error of the database becomes Retriable.
 func (c *call) errorOf(i int, err error) error {
 	if sqltext.IsTransient(err) && !txnloop.IsRetriable(err) { // rule 2
 		err = txnloop.Retriable(err)

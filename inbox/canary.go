@@ -19,7 +19,7 @@ import (
 // and a random hash.
 type canary struct {
 	id    int64
-	marks []mark // that the transaction has inserted
+	marks []mark // the marks that the transaction has inserted
 }
 
 const (
@@ -30,10 +30,12 @@ const (
 		"(it must neither commit nor roll back, so run DDL on another connection)"
 )
 
+// fromCanaries returns the FROM and WHERE clauses for all canaries of the group.
 func (b *Box) fromCanaries() string {
 	return fmt.Sprintf(` FROM {} WHERE "group" = x'%x' AND topic = %s AND "partition" = 0 AND "offset" = 0`, b.group, canaryTopic)
 }
 
+// fromCanary returns those clauses for one canary, whose ID is the parameter.
 func (b *Box) fromCanary() string { return b.fromCanaries() + ` AND hash_v1 = ?` }
 
 // execCanary runs a statement whose only parameter is a canary's ID. With database/sql, the ID goes into the
@@ -48,11 +50,13 @@ func (b *Box) execCanary(ctx context.Context, tx transaction, template string, i
 // selectCanary affects as many rows as it finds, so it needs only Exec.
 const selectCanary = `SELECT hash_v1 INTO @ktxn_canary`
 
+// insertCanary gives a transaction on MySQL its canary. inserted holds the marks that the transaction has inserted.
 func (c *call) insertCanary(ctx context.Context, tx *attempt, inserted []mark) error {
 	if tx.dialect != sqltext.MySQL {
 		return nil
 	}
-	box, id := c.handler.box, rand.Int64()
+	box := c.handler.box
+	id := rand.Int64()
 	_, err := box.execCanary(ctx, tx.transaction, fmt.Sprintf(`INSERT%sVALUES (x'%x', %s, 0, 0, ?)`, markColumns, box.group, canaryTopic), id)
 	if err == nil {
 		tx.canary = &canary{id, inserted}
@@ -60,18 +64,22 @@ func (c *call) insertCanary(ctx context.Context, tx *attempt, inserted []mark) e
 	return err
 }
 
-// deleteCanary is called once exactly the finished records have marks. An early commit has then done no harm.
+// deleteCanary deletes the transaction's canary, if it has one, and ends Run if that is gone. Call it when only the
+// finished records have marks: an early commit by the function has then done no harm.
 func (c *call) deleteCanary(ctx context.Context, tx *attempt) error {
 	if tx.canary == nil {
 		return nil
 	}
 	box := c.handler.box
-	switch n, err := box.execCanary(ctx, tx.transaction, `DELETE`+box.fromCanary(), tx.canary.id); {
-	case err == nil && n == 0, sqltext.Matches(err, "Error 1146", "Error 1142"): // the table is missing or denied
+	n, err := box.execCanary(ctx, tx.transaction, `DELETE`+box.fromCanary(), tx.canary.id)
+	isCanaryGone := err == nil && n == 0
+	isTableMissingOrDenied := sqltext.Matches(err, "Error 1146", "Error 1142")
+	switch {
+	case isCanaryGone, isTableMissingOrDenied:
 		return c.Misused(fail("commit", invalidf("the transaction has lost its marks: the handler must not roll back, "+
 			"must return the error of every statement, and may run USE only if inbox.Table names the database")))
 	case err != nil:
-		return c.ended(ctx, "mark", err)
+		return c.classify(ctx, "mark", err)
 	}
 	tx.canary = nil
 	return nil
@@ -91,18 +99,26 @@ func (c *call) checkRollback(ctx context.Context, closed *attempt) error {
 		return retriable("roll back", err)
 	}
 	defer func() { _ = tx.Rollback() }()
-	box, marks := c.handler.box, closed.canary.marks
-	from, unfinished := box.fromCanary(), marks[min(closed.applied, len(marks)):]
+	box := c.handler.box
+	from := box.fromCanary()
 	// DELETE alone would wait for the transaction of a lost connection.
-	if n, err := box.execCanary(ctx, tx, selectCanary+from, closed.canary.id); err != nil || n == 0 {
+	found, err := box.execCanary(ctx, tx, selectCanary+from, closed.canary.id)
+	if err != nil {
 		return retriable("roll back", err)
+	}
+	if found == 0 {
+		return nil
 	}
 	// Without autocommit, the rollback has also undone an unknown number of finished records.
-	if n, err := box.execCanary(ctx, tx, `DELETE`+from+` AND @@autocommit`, closed.canary.id); err != nil {
+	deleted, err := box.execCanary(ctx, tx, `DELETE`+from+` AND @@autocommit`, closed.canary.id)
+	if err != nil {
 		return retriable("roll back", err)
-	} else if n == 0 {
+	}
+	if deleted == 0 {
 		return c.checkNoCanary(ctx, tx)
 	}
+	marks := closed.canary.marks
+	unfinished := marks[min(closed.applied, len(marks)):]
 	if err := c.removeMarks(ctx, tx, unfinished); err != nil {
 		return retriable("roll back", err)
 	}
@@ -125,8 +141,12 @@ func (c *call) checkNoCanary(ctx context.Context, tx transaction) error {
 	}
 	// Under READ UNCOMMITTED, the first query also finds the canary of a running transaction.
 	for _, rest := range []string{` ORDER BY created LIMIT 1`, ` AND hash_v1 = @ktxn_canary LOCK IN SHARE MODE`} {
-		if n, err := box.exec(ctx, tx, selectCanary+box.fromCanaries()+rest); err != nil || n == 0 {
+		found, err := box.exec(ctx, tx, selectCanary+box.fromCanaries()+rest)
+		if err != nil {
 			return retriable("mark", err)
+		}
+		if found == 0 {
+			return nil
 		}
 	}
 	return c.Misused(fail("mark", invalidf("%s, and has not finished: in table %s, check the marks at or above the offsets of group %q, "+

@@ -13,16 +13,17 @@ import (
 // checks applies rules 12 and 13 to one call. Its zero value checks nothing.
 type checks struct {
 	audit
-	partitions   map[partition]*checkedPartition
-	usesMetadata bool
-	markedAt     time.Time // just before the current transaction has inserted its marks
+	partitions   map[partition]*checkedPartition // the partitions of the call's records
+	usesMetadata bool                            // the last marks go into the commit metadata: see the function usesMetadata
+	markedAt     time.Time                       // the time just before the current transaction inserted its marks
 }
 
+// checkedPartition is one partition of a call.
 type checkedPartition struct {
 	span
 	progress *progress
-	// expected is chosen before a transaction begins. Under REPEATABLE READ, PostgreSQL would fail one that
-	// meets a mark from after its snapshot.
+	// expected is the last mark, which the next transaction must find, or nil. It is chosen before the transaction
+	// begins. Under REPEATABLE READ, PostgreSQL would fail one that meets a mark from after its snapshot.
 	expected *lastMark
 }
 
@@ -37,8 +38,9 @@ func (c *call) runChecked(ctx context.Context) error {
 		err = c.origins.dropUnreachable(ctx, &c.checks)
 	}
 	for err == nil {
-		if err := c.run(ctx); !errors.Is(err, errLastMarkMissing) {
-			return err
+		runErr := c.run(ctx)
+		if !errors.Is(runErr, errLastMarkMissing) {
+			return runErr
 		}
 		err = c.checks.explainMissing(ctx)
 	}
@@ -48,20 +50,24 @@ func (c *call) runChecked(ctx context.Context) error {
 	return retriable("check", err)
 }
 
+// newChecks groups the call's records by partition, and looks up each partition's last mark.
 func newChecks(c *call) checks {
 	partitions := make(map[partition]*checkedPartition)
 	for _, m := range c.marks {
 		p := partitions[m.place()]
 		if p == nil {
 			progress := c.handler.progresses.of(c.Call, m.place())
-			p = &checkedPartition{span{m.offset, m.offset}, progress, progress.last.Load()}
+			p = &checkedPartition{span: span{m.offset, m.offset}, progress: progress, expected: progress.last.Load()}
 			partitions[m.place()] = p
 		}
-		p.from, p.to = min(p.from, m.offset), max(p.to, m.offset)
+		p.from = min(p.from, m.offset)
+		p.to = max(p.to, m.offset)
 	}
 	return checks{audit: audit{c.handler.box, c.handler.beginOwn, c.Loop()}, partitions: partitions, usesMetadata: usesMetadata(c.Call)}
 }
 
+// checkFloors fails if one of the call's records is below its partition's floor (rule 13). For a partition that is
+// new to the handler, it first checks that the table works.
 func (c *checks) checkFloors(ctx context.Context) error {
 	for key, p := range c.partitions {
 		if !p.progress.isTableChecked.Load() {
@@ -70,7 +76,8 @@ func (c *checks) checkFloors(ctx context.Context) error {
 			}
 			p.progress.isTableChecked.Store(true)
 		}
-		if p.progress.admit(p.span, min(c.box.keepFor, time.Second)) {
+		isAdmitted := p.progress.admit(p.span, min(c.box.keepFor, time.Second))
+		if isAdmitted {
 			continue
 		}
 		hash, err := c.floorHash(ctx, key)
@@ -80,7 +87,7 @@ func (c *checks) checkFloors(ctx context.Context) error {
 		if err := c.checkFloor(ctx, key, hash); err != nil {
 			return err
 		}
-		p.progress.floorChecked(p.span)
+		p.progress.recordFloorCheck(p.span)
 	}
 	return nil
 }
@@ -98,7 +105,8 @@ func (c *checks) checkFloor(ctx context.Context, key partition, hash floorHash) 
 	if a := p.progress.assignment; a != nil && p.from < a.Start { // the member itself has gone back
 		return err
 	}
-	switch group := loopOffsets(ctx, c.loop); {
+	group := loopOffsets(ctx, c.loop)
+	switch {
 	case group.positions[key].offset > p.from:
 		return key.wrap(errOvertaken)
 	case group.err != nil:
@@ -107,6 +115,7 @@ func (c *checks) checkFloor(ctx context.Context, key partition, hash floorHash) 
 	return err
 }
 
+// floorHash returns the hash of a partition's floor. Without an assignment, it has to request the topic's ID.
 func (c *checks) floorHash(ctx context.Context, p partition) (floorHash, error) {
 	if a := c.partitions[p].progress.assignment; a != nil {
 		return floorHashOf(a.TopicID), nil
@@ -115,7 +124,8 @@ func (c *checks) floorHash(ctx context.Context, p partition) (floorHash, error) 
 	return floorHashOf(topics[p.topic].ID), err
 }
 
-// beforeInsert returns the marks that must exist in a transaction that is about to insert the given ones.
+// beforeInsert returns the marks that must exist in a transaction that is about to insert the given ones. It also sets
+// markedAt.
 func (c *checks) beforeInsert(marks []mark) (expected []mark) {
 	c.markedAt = time.Now()
 	for key := range lastOfEach(marks) {
@@ -127,14 +137,15 @@ func (c *checks) beforeInsert(marks []mark) (expected []mark) {
 	return expected
 }
 
-// committed records that the current transaction has committed marks.
-func (c *checks) committed(marks []mark) {
+// recordCommit records that the current transaction has committed marks. The last one in each partition becomes the
+// mark that later transactions expect, and that the commit metadata passes to the next owner.
+func (c *checks) recordCommit(marks []mark) {
 	for key, m := range lastOfEach(marks) {
 		p := c.partitions[key]
 		if p == nil {
 			continue
 		}
-		p.expected = &lastMark{m, c.markedAt, c.loop.IsInOrder}
+		p.expected = &lastMark{mark: m, at: c.markedAt, isInOrder: c.loop.IsInOrder}
 		p.progress.last.Store(p.expected)
 		if a := p.progress.assignment; a != nil && c.usesMetadata {
 			a.Note(m.offset, p.expected.encode())
@@ -142,6 +153,7 @@ func (c *checks) committed(marks []mark) {
 	}
 }
 
+// lastOfEach returns the last of the marks in each partition.
 func lastOfEach(marks []mark) map[partition]mark {
 	last := make(map[partition]mark)
 	for _, m := range marks {

@@ -27,8 +27,8 @@ func floorHashOf(topicID [16]byte) floorHash {
 	return floorHash(binary.BigEndian.Uint64(topicID[:8]) ^ binary.BigEndian.Uint64(topicID[8:]))
 }
 
-// floorFrom returns the floor if it is at least from, or else none. No marks precede a floor, so the next
-// few rows tell.
+// floorFrom returns the partition's floor if it is at or above the offset from, and otherwise none. No marks precede a
+// floor, so the query reads only the first few rows from that offset.
 func (t ownTx) floorFrom(ctx context.Context, from int64, hash floorHash) (int64, error) {
 	return t.queryOffset(ctx, from, sqltext.Of(`SELECT max("offset") FROM `).Join(t.lowest(from, math.MaxInt64)).Add(` WHERE hash_v1 = ?`, int64(hash)))
 }

@@ -98,21 +98,24 @@ func Handler[T any](box *Box, begin Begin[T], handle func(ctx context.Context, t
 		if err == nil && (tx == nil || tx == (*sql.Tx)(nil)) {
 			err = invalidf("the Begin function has returned neither a transaction nor an error")
 		}
-		return transaction{tx, func(ctx context.Context, r *kgo.Record) error { return handle(ctx, own, r) }}, err
+		bound := func(ctx context.Context, r *kgo.Record) error { return handle(ctx, own, r) }
+		return transaction{Tx: tx, handle: bound}, err
 	}
 	h.trimmer = &trimmer{box: box, begin: h.beginOwn}
 	return loopcall.MayLeave(h.call, h.start)
 }
 
+// handler is the state behind a [Handler], which all of its calls share.
 type handler struct {
 	box       *Box
 	begin     func(context.Context) (transaction, error)
-	err       error
+	err       error // why the arguments of Handler were invalid, or nil
 	trimmer   *trimmer
 	pace      pace
 	isolation isolation
 
-	probeMisuse atomic.Pointer[error] // for the next call, since a probe cannot end Run
+	// probeMisuse holds an ErrInvalid that a probe has found. A probe cannot end Run, so the next call does.
+	probeMisuse atomic.Pointer[error]
 	progresses  progresses
 }
 
@@ -133,6 +136,7 @@ type transaction struct {
 	handle func(context.Context, *kgo.Record) error
 }
 
+// call is the function that the loop calls with a batch of records.
 func (h *handler) call(ctx context.Context, tx *txnloop.Tx, records []*kgo.Record) error {
 	loopCall := door.Of(tx).TakeCall()
 	c, err := h.newCall(loopCall, records)
@@ -145,6 +149,7 @@ func (h *handler) call(ctx context.Context, tx *txnloop.Tx, records []*kgo.Recor
 	return c.runChecked(ctx)
 }
 
+// newCall validates the records and the loop's group, computes the records' marks, and chooses the call's timeouts.
 func (h *handler) newCall(loopCall loopcall.Call, records []*kgo.Record) (*call, error) {
 	if h.err != nil {
 		return nil, h.err
@@ -157,7 +162,8 @@ func (h *handler) newCall(loopCall loopcall.Call, records []*kgo.Record) (*call,
 		r = loopCall.AsRead(r)
 		m := markOf(r)
 		m.topic = cmp.Or(m.topic, "-") // a test need not set it
-		if (i == 0 || m.topic != c.marks[i-1].topic) && !request.IsValidTopic(m.topic) {
+		isNewTopic := i == 0 || m.topic != c.marks[i-1].topic
+		if isNewTopic && !request.IsValidTopic(m.topic) {
 			return nil, invalidf("a record has the topic %.300q, which Kafka does not allow", m.topic)
 		}
 		c.marks[i] = m

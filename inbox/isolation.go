@@ -22,22 +22,28 @@ import (
 // the marks' INSERT, so a function that is correct there cannot rely on a lock coming first.
 //
 // A transaction's level can differ from the session's, and the tables that show it need privileges and may be out of date.
-// So the inbox tries whether one of Begin's transactions sees a row that another commits after its first SELECT.
+// So the inbox runs a trial: does one of Begin's transactions see a row that another commits after its first SELECT?
 
 // isolation is what a handler knows of its transactions' level. Its zero value is ready for use.
 type isolation struct {
-	level atomic.Int32
+	level atomic.Int32 // one of the constants below
 
-	trying  sync.Mutex // guards retryAt, and is never waited for
-	retryAt time.Time
-	warning sync.Once
+	trying  sync.Mutex // held during a trial; guards retryAt, and is never waited for
+	retryAt time.Time  // the earliest time for the next trial
+	warning sync.Once  // logs that records get a transaction each
 }
 
+// A level is weak if it is READ COMMITTED or below, and otherwise strict. Only a weak one allows batches.
 const (
+	// levelUnknown means that no trial has reached a result.
 	levelUnknown int32 = iota
+	// levelStrict means that the trial's transaction, or a later connection, had a strict level.
 	levelStrict
-	levelWeakByBegin   // the session's level is strict
-	levelWeakBySession // or by both; other connections of the pool may differ
+	// levelWeakByBegin means that the session's level is strict, but the Begin function chooses a weak one.
+	levelWeakByBegin
+	// levelWeakBySession means that the session's level is weak too. Other connections of the pool may differ, so
+	// confirmBatch queries the level for each batch.
+	levelWeakBySession
 )
 
 const (
@@ -53,29 +59,44 @@ const (
 	selectWeakSession = `SELECT 1 INTO @ktxn_inbox FROM DUAL WHERE concat('' /*!50720 , @@transaction_isolation */ /*M! , @@tx_isolation */) LIKE 'READ-%'`
 )
 
+// dependsOnIsolation reports whether the isolation level decides if records may share a transaction.
 func (h *handler) dependsOnIsolation() bool {
 	return h.box.table.Dialect == sqltext.MySQL && !h.box.batchesAtAnyIsolation
 }
 
-// mayBatch precedes a transaction that could have several records.
+// mayBatch reports whether the next transaction may have several records. If the isolation level matters and is
+// unknown, it may first run a trial.
 func (c *call) mayBatch(ctx context.Context) bool {
 	h := c.handler
 	if !h.dependsOnIsolation() {
 		return true
 	}
-	if is := &h.isolation; is.level.Load() == levelUnknown && is.trying.TryLock() {
-		defer is.trying.Unlock()
-		if !time.Now().Before(is.retryAt) {
-			if level, err := h.tryIsolation(ctx); ctx.Err() == nil {
-				is.retryAt = time.Now().Add(retrialAfter)
-				c.setLevel(level, err)
-			}
-		}
+	if h.isolation.level.Load() == levelUnknown {
+		c.runTrialIfDue(ctx)
 	}
 	return h.isolation.level.Load() >= levelWeakByBegin
 }
 
-// confirmBatch reports whether tx has the level that the trial has found.
+// runTrialIfDue runs a trial and stores its result, unless another call is running one or the last was too recent.
+func (c *call) runTrialIfDue(ctx context.Context) {
+	is := &c.handler.isolation
+	if !is.trying.TryLock() {
+		return
+	}
+	defer is.trying.Unlock()
+	if time.Now().Before(is.retryAt) {
+		return
+	}
+	level, err := c.handler.tryIsolation(ctx)
+	if ctx.Err() != nil {
+		return // a trial that has ended with its call proves nothing
+	}
+	is.retryAt = time.Now().Add(retrialAfter)
+	c.setLevel(level, err)
+}
+
+// confirmBatch reports whether tx has the weak level that the trial has found. If its connection has a strict one, the
+// handler stops batching.
 func (c *call) confirmBatch(ctx context.Context, tx outbox.Tx) (bool, error) {
 	h := c.handler
 	if !h.dependsOnIsolation() || h.isolation.level.Load() == levelWeakByBegin {
@@ -88,9 +109,11 @@ func (c *call) confirmBatch(ctx context.Context, tx outbox.Tx) (bool, error) {
 	return weak > 0, retriable("mark", err)
 }
 
+// setLevel stores the isolation level, and warns once if it allows no batches. cause is the error of a failed trial.
 func (c *call) setLevel(level int32, cause error) {
 	is := &c.handler.isolation
-	if is.level.Store(level); level >= levelWeakByBegin || c.Loop() == nil {
+	is.level.Store(level)
+	if level >= levelWeakByBegin || c.Loop() == nil {
 		return
 	}
 	is.warning.Do(func() {
@@ -103,8 +126,9 @@ func (c *call) setLevel(level int32, cause error) {
 	})
 }
 
-// trialTime leaves the call half of its remaining time. A trial that ends with its call proves nothing, so the next call
-// repeats it. At SERIALIZABLE, every call with a short HandlerTimeout would then time out.
+// trialTime returns the time limit for a trial, which leaves the call half of its remaining time. A trial that ends with
+// its call proves nothing, so the next call repeats it. At SERIALIZABLE, every call with a short HandlerTimeout would
+// then time out.
 func trialTime(ctx context.Context) time.Duration {
 	if deadline, ok := ctx.Deadline(); ok {
 		return min(trialTimeout, time.Until(deadline)/2)
@@ -112,6 +136,8 @@ func trialTime(ctx context.Context) time.Duration {
 	return trialTimeout
 }
 
+// tryIsolation runs the trial. One transaction selects a row, a second inserts and commits it, and the first selects it
+// again. The level is weak if it then sees the row.
 func (h *handler) tryIsolation(ctx context.Context) (level int32, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, trialTime(ctx))
 	defer cancel()
@@ -130,7 +156,9 @@ func (h *handler) tryIsolation(ctx context.Context) (level int32, _ error) {
 	}
 	seen, errSeen := h.box.exec(ctx, tx, selectRow, id)
 	weak, errWeak := h.box.exec(ctx, tx, selectWeakSession)
-	switch err := errors.Join(errSeen, errWeak, h.commitAlone(ctx, `DELETE FROM {} WHERE `+trialRow, id)); {
+	errDelete := h.commitAlone(ctx, `DELETE FROM {} WHERE `+trialRow, id)
+	err = errors.Join(errSeen, errWeak, errDelete)
+	switch {
 	case err != nil:
 		return levelUnknown, err
 	case seen == 0:
@@ -141,6 +169,7 @@ func (h *handler) tryIsolation(ctx context.Context) (level int32, _ error) {
 	return levelWeakBySession, nil
 }
 
+// commitAlone runs one statement in a transaction of its own, and commits it. id is the statement's parameter.
 func (h *handler) commitAlone(ctx context.Context, statement string, id int64) error {
 	tx, err := h.beginOwn(ctx)
 	if err != nil {

@@ -30,7 +30,7 @@ import (
 // lastMark is the mark that was committed last in a partition.
 type lastMark struct {
 	mark
-	at        time.Time // just before it was written
+	at        time.Time // the time just before the mark was written
 	isInOrder bool      // the loop commits a partition's marks in the order of their offsets
 }
 
@@ -40,19 +40,21 @@ type lastMarkV1 struct {
 	IsInOrder               bool
 }
 
+// encode returns the text for the commit metadata.
 func (m lastMark) encode() string {
 	raw, _ := binary.Append(nil, binary.BigEndian, lastMarkV1{m.offset, m.hash, m.at.UnixMicro(), m.isInOrder})
 	return base64.RawURLEncoding.EncodeToString(raw)
 }
 
-// decodeLastMark returns nil if text is empty or invalid, which proves nothing.
+// decodeLastMark parses the result of encode. It returns nil if text is empty or invalid, which proves nothing.
 func decodeLastMark(p partition, text string) *lastMark {
 	var v lastMarkV1
 	raw, _ := base64.RawURLEncoding.DecodeString(text)
 	if _, err := binary.Decode(raw, binary.BigEndian, &v); err != nil {
 		return nil
 	}
-	return &lastMark{mark{p.topic, p.index, v.Offset, v.Hash}, time.UnixMicro(v.UnixMicro), v.IsInOrder}
+	m := mark{topic: p.topic, partition: p.index, offset: v.Offset, hash: v.Hash}
+	return &lastMark{mark: m, at: time.UnixMicro(v.UnixMicro), isInOrder: v.IsInOrder}
 }
 
 // isLost reports whether m is missing, although it was neither trimmed nor deleted.
@@ -64,6 +66,7 @@ func (t ownTx) isLost(ctx context.Context, m lastMark, hash floorHash) (bool, er
 	if t.box.table.Dialect == sqltext.Postgres {
 		isOlder = sqltext.Of(`created < ?::text::timestamptz`, m.at.UTC().Format(time.RFC3339Nano))
 	}
+	// The proof is a row that is lower and older than m, while m itself does not exist.
 	proof, err := t.queryOffset(ctx, 0, sqltext.Of(`SELECT min("offset") FROM `).Join(t.lowest(0, m.offset)).Add(` WHERE `).Join(isOlder).
 		Add(` AND NOT EXISTS (SELECT 1 FROM {}`).Join(t.between(m.offset, m.offset)).Add(` AND hash_v1 = ?)`, m.hash))
 	if err != nil || proof == none {
@@ -116,7 +119,8 @@ func (a audit) check(ctx context.Context, positions map[partition]position) erro
 	return nil
 }
 
-// report also covers the partitions that are idle or belong to other members, so that one rewind is enough.
+// report returns ErrDatabaseBehind, with the offsets to rewind to. Besides the known positions, it covers the partitions
+// that are idle or belong to other members, so that one rewind is enough.
 func (a audit) report(ctx context.Context, known map[partition]position) error {
 	group := loopOffsets(ctx, a.loop)
 	all := maps.Clone(known)
@@ -131,13 +135,14 @@ func (a audit) report(ctx context.Context, known map[partition]position) error {
 		if all[p].last == nil {
 			continue
 		}
-		group.err = errors.Join(group.err, a.box.inOwnTx(ctx, a.begin, p, func(ctx context.Context, tx ownTx) error {
+		err := a.box.inOwnTx(ctx, a.begin, p, func(ctx context.Context, tx ownTx) error {
 			remedy, err := tx.remedy(ctx, all[p])
 			if remedy != "" {
 				remedies = append(remedies, remedy)
 			}
 			return err
-		}))
+		})
+		group.err = errors.Join(group.err, err)
 	}
 	if a.loop.IsShareGroup || group.err != nil {
 		remedies = append(remedies, "any other partition to its lowest mark that has no twin (the inbox reference has the query)")
@@ -158,7 +163,8 @@ func (t ownTx) remedy(ctx context.Context, at position) (string, error) {
 		}
 		return fmt.Sprintf("%v to where the group began (unless its marks up to offset %d were trimmed or deleted)", t.partition, at.last.offset), nil
 	}
-	if isLost, err := t.isLost(ctx, *at.last, at.floorHash); !isLost {
+	isLost, err := t.isLost(ctx, *at.last, at.floorHash)
+	if !isLost {
 		return "", err
 	}
 	return fmt.Sprintf("%v to offset %d (the mark at offset %d is lost)", t.partition, min(to, at.offset), at.last.offset), nil

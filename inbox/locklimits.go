@@ -9,7 +9,8 @@ import (
 	"github.com/ktxn/ktxn/outbox"
 )
 
-// The timeouts are those for row locks and for table locks. One that the function has changed is not restored.
+// These statements lower and restore the timeouts for row locks and for table locks. A timeout that the application's
+// function has changed is not restored.
 const (
 	lowerTimeouts = `SET @ktxn_row_wait = @@innodb_lock_wait_timeout, @ktxn_table_wait = @@lock_wait_timeout, ` +
 		`innodb_lock_wait_timeout = CAST(least(@@innodb_lock_wait_timeout, %[1]s) AS SIGNED), ` +
@@ -27,17 +28,20 @@ const (
 type lockLimits struct {
 	cancel  func()      // cancels the transaction's context
 	unwatch func() bool // stops waiting for the call's context, and returns false if that is done
-	undo    func()      // idempotent; nil if nothing was set
+	undo    func()      // restores the timeouts, at most once; nil if they were not lowered
 }
 
-// newLockLimits also returns the context with which to begin the transaction.
+// newLockLimits returns the context with which to begin a transaction, and the limits for that transaction.
 func newLockLimits(ctx context.Context) (context.Context, *lockLimits) {
 	txCtx, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	return txCtx, &lockLimits{cancel: cancel, unwatch: context.AfterFunc(ctx, cancel)}
 }
 
+// limitLockWaits lowers the connection's lock timeouts to at most d, in whole seconds. When ctx is done, they are
+// restored before the transaction's context is canceled.
 func (l *lockLimits) limitLockWaits(ctx context.Context, tx outbox.Tx, d time.Duration) error {
-	if !l.unwatch() {
+	wasWatching := l.unwatch()
+	if !wasWatching {
 		return context.Cause(ctx)
 	}
 	l.restore()
@@ -52,22 +56,25 @@ func (l *lockLimits) limitLockWaits(ctx context.Context, tx outbox.Tx, d time.Du
 			_, _ = tx.ExecContext(ctx, killConnection)
 		}
 	})
-	l.undo, l.unwatch = undo, context.AfterFunc(ctx, func() {
+	l.undo = undo
+	l.unwatch = context.AfterFunc(ctx, func() {
 		// undo waits for a running statement, which with GORM ends only with the transaction's context.
-		defer time.AfterFunc(time.Second, l.cancel).Stop()
+		timer := time.AfterFunc(time.Second, l.cancel)
+		defer timer.Stop()
 		undo()
 		l.cancel()
 	})
 	return nil
 }
 
-// restore gives the connection its timeouts back, or else closes it. s may be nil.
+// restore gives the connection its timeouts back, or else closes it. l may be nil.
 func (l *lockLimits) restore() {
 	if l != nil && l.undo != nil {
 		l.undo()
 	}
 }
 
+// close stops watching the call's context, and cancels the transaction's.
 func (l *lockLimits) close() {
 	l.unwatch()
 	l.cancel()

@@ -48,6 +48,7 @@ func hashOf(r *kgo.Record) int64 {
 	return int64(binary.BigEndian.Uint64(h.Sum(buf[:0])))
 }
 
+// place returns the topic and partition of the mark.
 func (m mark) place() partition { return partition{m.topic, m.partition} }
 
 func (m mark) compare(o mark) int {
@@ -104,8 +105,10 @@ func (b *Box) insertAfter(ctx context.Context, tx outbox.Tx, expected, marks []m
 		return b.insertOnPostgres(ctx, tx, expected, sorted(marks), idleTimeout)
 	}
 	// Concurrent calls that insert the same missing mark can deadlock on MySQL.
-	switch missing, err := b.insert(ctx, tx, expected, 0); {
-	case missing > 0, sqltext.Matches(err, "Error 1213"):
+	missing, err := b.insert(ctx, tx, expected, 0)
+	isDeadlock := sqltext.Matches(err, "Error 1213")
+	switch {
+	case missing > 0, isDeadlock:
 		return 0, errLastMarkMissing
 	case err != nil:
 		return 0, err
@@ -113,15 +116,21 @@ func (b *Box) insertAfter(ctx context.Context, tx outbox.Tx, expected, marks []m
 	return b.insert(ctx, tx, marks, idleTimeout)
 }
 
+// asJSON returns the marks as a JSON array of [topic, partition, offset, hash]. marks must not be empty.
 func asJSON(marks []mark) string {
 	var list []byte
 	for _, m := range marks {
-		list = strconv.AppendQuote(append(list, ",["...), m.topic)
-		list = append(appendItem(appendItem(appendItem(list, int64(m.partition)), m.offset), m.hash), ']')
+		list = append(list, ",["...)
+		list = strconv.AppendQuote(list, m.topic)
+		list = appendItem(list, int64(m.partition))
+		list = appendItem(list, m.offset)
+		list = appendItem(list, m.hash)
+		list = append(list, ']')
 	}
 	return "[" + string(list[1:]) + "]"
 }
 
+// appendItem appends a comma and a number.
 func appendItem(list []byte, n int64) []byte { return strconv.AppendInt(append(list, ','), n, 10) }
 
 var errMarksHidden = errors.New("the handler has changed the schema or role, so the transaction cannot reach its marks")
@@ -131,7 +140,8 @@ var errMarksHidden = errors.New("the handler has changed the schema or role, so 
 func (b *Box) remove(ctx context.Context, tx outbox.Tx, marks []mark) error {
 	const remove = `DELETE FROM {} WHERE "group" = ? AND topic = ? AND "partition" = ? AND "offset" = ? AND hash_v1 = ?`
 	for _, m := range marks {
-		switch n, err := b.exec(ctx, tx, remove, b.group, m.topic, m.partition, m.offset, m.hash); {
+		n, err := b.exec(ctx, tx, remove, b.group, m.topic, m.partition, m.offset, m.hash)
+		switch {
 		case err == nil && n == 0, isMissingOrDenied(err):
 			return errMarksHidden
 		case err != nil:
@@ -149,12 +159,14 @@ func (b *Box) renew(ctx context.Context, tx outbox.Tx, marks []mark) error {
 	}
 	marks = sorted(marks)
 	for len(marks) > 0 {
-		first, n := marks[0], 1
+		first := marks[0]
+		n := 1 // the number of marks in first's partition
 		for n < len(marks) && marks[n].topic == first.topic && marks[n].partition == first.partition {
 			n++
 		}
-		if _, err := b.exec(ctx, tx, `UPDATE {} SET created = `+now+` WHERE "group" = ? AND topic = ? AND "partition" = ? AND "offset" BETWEEN ? AND ?`,
-			b.group, first.topic, first.partition, first.offset, marks[n-1].offset); err != nil {
+		_, err := b.exec(ctx, tx, `UPDATE {} SET created = `+now+` WHERE "group" = ? AND topic = ? AND "partition" = ? AND "offset" BETWEEN ? AND ?`,
+			b.group, first.topic, first.partition, first.offset, marks[n-1].offset)
+		if err != nil {
 			return err
 		}
 		marks = marks[n:]
@@ -162,7 +174,7 @@ func (b *Box) renew(ctx context.Context, tx outbox.Tx, marks []mark) error {
 	return nil
 }
 
-// exec returns the number of rows that the statement has changed.
+// exec runs a statement on the Box's table, and returns the number of affected rows.
 func (b *Box) exec(ctx context.Context, tx outbox.Tx, template string, args ...any) (int64, error) {
 	result, err := tx.ExecContext(ctx, b.table.Expand(template), args...)
 	if err != nil {
@@ -173,7 +185,8 @@ func (b *Box) exec(ctx context.Context, tx outbox.Tx, template string, args ...a
 
 // insertMarks inserts the marks of the first n records, and returns how many of those records are new.
 func (c *call) insertMarks(ctx context.Context, tx transaction, n int) (int64, error) {
-	inserted, err := c.handler.box.insertAfter(ctx, tx, c.checks.beforeInsert(c.marks[:n]), c.marks[:n], c.idleTimeout)
+	expected := c.checks.beforeInsert(c.marks[:n])
+	inserted, err := c.handler.box.insertAfter(ctx, tx, expected, c.marks[:n], c.idleTimeout)
 	if err == nil && inserted == int64(n) && !c.IsProbe() { // rule 17
 		inserted, err = c.insertOrigins(ctx, tx, n)
 	}

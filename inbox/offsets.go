@@ -39,9 +39,9 @@ func (p partition) wrap(err error) error {
 
 // position is where a group is in a partition.
 type position struct {
-	offset    int64 // below which the group is never delivered a record again
-	floorHash floorHash
-	last      *lastMark // nil if unknown
+	offset    int64     // the group is never delivered a record below this offset again
+	floorHash floorHash // identifies the topic; unknownTopic if its ID is not known
+	last      *lastMark // the partition's last mark, or nil if it is not known
 }
 
 // offsets holds the positions of a group.
@@ -50,6 +50,7 @@ type offsets struct {
 	err       error // why some or all partitions are missing
 }
 
+// add enters one partition of a response. It omits a partition that has an error or no offset.
 func (o *offsets) add(p partition, offset int64, metadata string, code int16) {
 	switch {
 	case code != 0:
@@ -60,7 +61,8 @@ func (o *offsets) add(p partition, offset int64, metadata string, code int16) {
 		}
 		at := position{offset: offset}
 		if m, err := offsetmeta.Decode(metadata); err == nil && m.Offset == offset {
-			at.floorHash, at.last = floorHashOf(m.TopicID), decodeLastMark(p, m.Sections[loopcall.NoteSection])
+			at.floorHash = floorHashOf(m.TopicID)
+			at.last = decodeLastMark(p, m.Sections[loopcall.NoteSection])
 		}
 		o.positions[p] = at
 	}
@@ -69,7 +71,8 @@ func (o *offsets) add(p partition, offset int64, metadata string, code int16) {
 // identifiedOffsets returns the result of read, with the topic IDs that the commit metadata lacks. After looking
 // those up, it reads again, or a topic that was just recreated could get a floor from its predecessor's offset.
 func identifiedOffsets(ctx context.Context, tc *transport.Client, group string, read func(context.Context, *transport.Client, string) offsets) offsets {
-	o, names := read(ctx, tc, group), make(map[string]bool)
+	o := read(ctx, tc, group)
+	names := make(map[string]bool)
 	for p, at := range o.positions {
 		if at.floorHash == unknownTopic {
 			names[p.topic] = true
@@ -86,8 +89,10 @@ func identifiedOffsets(ctx context.Context, tc *transport.Client, group string, 
 	}
 	o = read(ctx, tc, group)
 	for p, at := range o.positions {
-		switch topic, ok := topics[p.topic]; {
+		topic, ok := topics[p.topic]
+		switch {
 		case at.floorHash != unknownTopic:
+			// The commit metadata has the topic's ID.
 		case ok && topic.Err == nil:
 			at.floorHash = floorHashOf(topic.ID)
 			o.positions[p] = at
@@ -98,7 +103,7 @@ func identifiedOffsets(ctx context.Context, tc *transport.Client, group string, 
 	return o
 }
 
-// loopOffsets returns those of a loop's group.
+// loopOffsets returns the positions of a loop's group.
 func loopOffsets(ctx context.Context, loop *loopcall.Loop) offsets {
 	if loop.IsShareGroup {
 		return identifiedOffsets(ctx, loop.Transport, loop.Group, startOffsets)
@@ -110,8 +115,9 @@ func loopOffsets(ctx context.Context, loop *loopcall.Loop) offsets {
 func readOffsets(ctx context.Context, tc *transport.Client, group string, call transport.Call, read func(*offsets, kmsg.Response)) (o offsets) {
 	ctx, cancel := context.WithTimeout(ctx, ownTimeout)
 	defer cancel()
-	switch res := tc.Lookup().Do(ctx, call); {
-	case errors.Is(res.Err, kerr.GroupIDNotFound): // it is new, or of the other kind
+	res := tc.Lookup().Do(ctx, call)
+	switch {
+	case errors.Is(res.Err, kerr.GroupIDNotFound): // the group is new, or of the other kind
 	case errors.Is(res.Err, kerr.GroupAuthorizationFailed):
 		o.err = transport.DeniedGroup(res.Err, kmsg.ACLOperationDescribe, group)
 	case res.Err != nil:
@@ -125,7 +131,7 @@ func readOffsets(ctx context.Context, tc *transport.Client, group string, call t
 	return o
 }
 
-// committedOffsets returns those of a consumer group. They do not include those of an open transaction.
+// committedOffsets returns the positions of a consumer group. They do not include the offsets of an open transaction.
 func committedOffsets(ctx context.Context, tc *transport.Client, group string) offsets {
 	return readOffsets(ctx, tc, group, transport.Call{
 		Target:     transport.GroupCoordinator(group),
@@ -141,7 +147,7 @@ func committedOffsets(ctx context.Context, tc *transport.Client, group string) o
 	})
 }
 
-// startOffsets returns those of a share group.
+// startOffsets returns the positions of a share group.
 func startOffsets(ctx context.Context, tc *transport.Client, group string) offsets {
 	return readOffsets(ctx, tc, group, query.ShareGroupOffsetsCall(group), func(o *offsets, r kmsg.Response) {
 		for _, t := range r.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0].Topics {
@@ -152,7 +158,7 @@ func startOffsets(ctx context.Context, tc *transport.Client, group string) offse
 	})
 }
 
-// anyOffsets returns those of a group whose kind is unknown. A name belongs to only one kind.
+// anyOffsets returns the positions of a group whose kind is unknown. A name belongs to only one kind.
 func anyOffsets(ctx context.Context, tc *transport.Client, group string) offsets {
 	if o := committedOffsets(ctx, tc, group); len(o.positions) > 0 || o.err != nil {
 		return o

@@ -28,17 +28,18 @@ import (
 // The copy keeps its own mark, which rule 12 and earlier releases look for. An original below the floor gets none: the
 // group cannot return to it, and no marks may precede a floor.
 
-// origins has the marks of a call's originals, by those of their copies. It is nil without any.
+// origins maps the mark of each replayed record in a call to the mark of its original. It is nil if there are none.
 type origins map[mark]mark
 
-// note looks for the origin of a record with the mark own.
+// note adds the original of r, if r is a replayed dead letter. own is the mark of r itself.
 func (os *origins) note(r *kgo.Record, own mark) {
 	o, ok := replaytag.OriginOf(r)
 	if !ok || !request.IsValidTopic(o.Topic) { // the INSERT does not escape topics
 		return
 	}
 	// The topic was recreated if the original does not precede its copy. Its mark would be ahead of the group.
-	if isAhead := o.Topic == own.topic && o.Partition == own.partition && o.Offset >= own.offset; isAhead {
+	isAhead := o.Topic == own.topic && o.Partition == own.partition && o.Offset >= own.offset
+	if isAhead {
 		return
 	}
 	if *os == nil {
@@ -64,13 +65,15 @@ func (os origins) of(marks []mark) (originals []mark) {
 
 // dropUnreachable forgets the originals to which the group cannot return.
 func (os origins) dropUnreachable(ctx context.Context, c *checks) error {
-	lowest, isInCall := make(map[partition]int64), make(map[string]bool)
+	lowest := make(map[partition]int64) // the offset of the lowest original in each partition
+	isInCall := make(map[string]bool)   // the topics of the copies, which the group certainly reads
 	for own, o := range os {
 		offset, ok := lowest[o.place()]
 		if !ok {
 			offset = o.offset
 		}
-		lowest[o.place()], isInCall[own.topic] = min(offset, o.offset), true
+		lowest[o.place()] = min(offset, o.offset)
+		isInCall[own.topic] = true
 	}
 	found, err := c.topicsOf(ctx, maps.Keys(lowest))
 	if err != nil {
@@ -109,8 +112,11 @@ func (c *checks) topicsOf(ctx context.Context, partitions iter.Seq[partition]) (
 	return topics, err
 }
 
-// firstReachable returns the floor of a partition if that is above an offset. A letter can be replayed to another topic,
-// so it returns math.MaxInt64 for one that the group is not known to read. Its marks would never be trimmed.
+// firstReachable returns the floor of a partition if that is above offset, and otherwise none. isRead is set if the
+// group certainly reads the topic.
+//
+// A dead letter can be replayed to another topic. For a partition that the group is not known to read, firstReachable
+// therefore returns math.MaxInt64, since marks there would never be trimmed.
 func (a audit) firstReachable(ctx context.Context, p partition, offset int64, topic query.Topic, isRead bool) (first int64, _ error) {
 	isGone := errors.Is(topic.Err, kerr.UnknownTopicOrPartition) || errors.Is(topic.Err, kerr.TopicAuthorizationFailed)
 	switch {
@@ -122,7 +128,8 @@ func (a audit) firstReachable(ctx context.Context, p partition, offset int64, to
 	err := a.box.inOwnTx(ctx, a.begin, p, func(ctx context.Context, tx ownTx) (err error) {
 		if !isRead {
 			hasRows := sqltext.Of(`EXISTS (SELECT 1 FROM {}`).Join(tx.between(0, math.MaxInt64)).Add(`)`)
-			if isRead, err = tx.holds(ctx, hasRows); err != nil || !isRead {
+			isRead, err = tx.holds(ctx, hasRows)
+			if err != nil || !isRead {
 				first = math.MaxInt64
 				return err
 			}
@@ -133,8 +140,8 @@ func (a audit) firstReachable(ctx context.Context, p partition, offset int64, to
 	return first, err
 }
 
-// insertOrigins follows the insertion of the first n marks, which were all new. It returns how many of those records
-// have no original with a mark.
+// insertOrigins inserts the marks of the originals of the first n records, whose own marks were all new. It returns how
+// many of those records are still new, which excludes any whose original had a mark.
 func (c *call) insertOrigins(ctx context.Context, tx transaction, n int) (int64, error) {
 	originals := c.origins.of(c.marks[:n])
 	if len(originals) == 0 {
@@ -142,7 +149,8 @@ func (c *call) insertOrigins(ctx context.Context, tx transaction, n int) (int64,
 	}
 	inserted, err := c.handler.box.insert(ctx, tx, originals, 0)
 	// Rule 18: a mark that existed must not get a twin. If only some existed, the caller rolls tx back.
-	if areAllNew := err == nil && inserted == int64(len(originals)); areAllNew {
+	areAllNew := err == nil && inserted == int64(len(originals))
+	if areAllNew {
 		_, err = c.handler.box.insert(ctx, tx, twinsOf(originals), 0)
 	}
 	return int64(n-len(originals)) + inserted, err
@@ -150,8 +158,11 @@ func (c *call) insertOrigins(ctx context.Context, tx transaction, n int) (int64,
 
 // removeMarks deletes the marks of records that tx has not finished.
 func (c *call) removeMarks(ctx context.Context, tx outbox.Tx, unfinished []mark) error {
-	if err := c.handler.box.remove(ctx, tx, unfinished); err != nil || c.IsProbe() {
+	if err := c.handler.box.remove(ctx, tx, unfinished); err != nil {
 		return err
+	}
+	if c.IsProbe() {
+		return nil // a probe inserts no marks for originals
 	}
 	originals := c.origins.of(unfinished)
 	return c.handler.box.remove(ctx, tx, slices.Concat(originals, twinsOf(originals)))

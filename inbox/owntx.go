@@ -13,6 +13,7 @@ import (
 // ownTimeout limits each of the inbox's own transactions and requests.
 const ownTimeout = 30 * time.Second
 
+// beginFunc begins a SQL transaction for the inbox's own statements.
 type beginFunc func(context.Context) (outbox.Tx, error)
 
 // ownTx is a transaction without the application's function, for the rows of one partition.
@@ -35,6 +36,7 @@ const (
 		`set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)`
 )
 
+// ownSetup holds the statements with which each ownTx starts.
 var ownSetup = map[sqltext.Dialect][]string{
 	sqltext.Postgres: {readCommitted, ownSettings},
 	// The level can be set only between transactions. MySQL cannot prepare START TRANSACTION, and GORM may prepare everything.
@@ -67,12 +69,12 @@ func (b *Box) inOwnTx(ctx context.Context, begin beginFunc, p partition, work fu
 	return p.wrap(err)
 }
 
-// between is the WHERE clause for the partition's rows from one offset to another, inclusive.
+// between returns the WHERE clause for the partition's rows from one offset to another, inclusive.
 func (t ownTx) between(from, to int64) sqltext.Statement {
 	return sqltext.Of(` WHERE "group" = ? AND topic = ? AND "partition" = ? AND "offset" BETWEEN ? AND ?`, t.box.group, t.partition.topic, t.partition.index, from, to)
 }
 
-// lowest is a derived table with the first few of those rows.
+// lowest returns a derived table with the partition's first few rows from one offset to another, inclusive.
 func (t ownTx) lowest(from, to int64) sqltext.Statement {
 	return sqltext.Of(`(SELECT "offset", hash_v1, created FROM {}`).Join(t.between(from, to)).Add(` ORDER BY "offset" LIMIT 16) lowest`)
 }
@@ -84,22 +86,34 @@ func (t ownTx) exec(ctx context.Context, c sqltext.Statement) (int64, error) {
 // none is the result of a query that finds no offset.
 const none = -1
 
-// queryOffset runs a query for a single offset, which is at least from.
+// queryOffset runs a query for a single offset, which is at least from. It returns none if the query finds none.
 //
-// An outbox.Tx need not be able to return rows, and that of pgx is not. The offset is then found by
-// bisection. If it changes meanwhile, the result is at most the highest value that it had.
+// An outbox.Tx need not be able to return rows, and that of pgx is not. The offset is then found by bisection.
 func (t ownTx) queryOffset(ctx context.Context, from int64, query sqltext.Statement) (int64, error) {
-	if tx, ok := t.Tx.(interface {
-		QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
-	}); ok {
-		var offset int64
-		err := tx.QueryRowContext(ctx, t.box.table.Expand(`SELECT coalesce((`+query.Template+`), -1)`), query.Args...).Scan(&offset)
-		return offset, err
+	tx, ok := t.Tx.(rowQuerier)
+	if !ok {
+		return t.bisectOffset(ctx, from, query)
 	}
-	low, high := from-1, int64(math.MaxInt64-1)
+	var offset int64
+	err := tx.QueryRowContext(ctx, t.box.table.Expand(`SELECT coalesce((`+query.Template+`), -1)`), query.Args...).Scan(&offset)
+	return offset, err
+}
+
+// rowQuerier is a transaction that can return a row, as that of database/sql can.
+type rowQuerier interface {
+	QueryRowContext(ctx context.Context, query string, args ...any) *sql.Row
+}
+
+// bisectOffset finds the result of queryOffset by comparing it with guesses. If the offset changes meanwhile, the
+// result is at most the highest value that it had.
+func (t ownTx) bisectOffset(ctx context.Context, from int64, query sqltext.Statement) (int64, error) {
+	low := from - 1
+	high := int64(math.MaxInt64 - 1)
+	// The first guesses stay close to from, at distances that grow 1024-fold.
 	for step := int64(1); low < high; step = min(step, 1<<52) << 10 {
 		guess := low + min(step, (high-low-1)/2+1)
-		switch isReached, err := t.holds(ctx, sqltext.Of(`(`).Join(query).Add(`) >= ?`, guess)); {
+		isReached, err := t.holds(ctx, sqltext.Of(`(`).Join(query).Add(`) >= ?`, guess))
+		switch {
 		case err != nil:
 			return none, err
 		case isReached:

@@ -9,15 +9,19 @@ import (
 // limit. Its zero value is ready for use.
 type pace struct {
 	// fits is how many records a transaction can be expected to finish in time, or 0 before the first commit.
-	fits         atomic.Int64
+	fits atomic.Int64
+	// lastConflict is the last conflict that has rolled a batch back, or nil.
 	lastConflict atomic.Pointer[conflict]
-	lastTimeout  atomic.Pointer[time.Time]
-	turns        turns
+	// lastTimeout is when a call or a statement last timed out, or nil.
+	lastTimeout atomic.Pointer[time.Time]
+	// turns orders the transactions on SQLite.
+	turns turns
 }
 
+// conflict is a lock timeout, deadlock or similar failure of a transaction with several records (rule 11).
 type conflict struct {
 	at   time.Time
-	size int // of the transactions right after it
+	size int // the most records in a transaction right after the conflict
 }
 
 // size returns the most records for a transaction, or 0 before the first commit. After a conflict, it
@@ -26,7 +30,8 @@ func (p *pace) size() int {
 	size := int(p.fits.Load())
 	if c := p.lastConflict.Load(); c != nil {
 		const enough = 10 // doublings from 1 to maxMarks
-		size = min(size, c.size<<min(time.Since(c.at)/time.Second, enough))
+		doublings := min(time.Since(c.at)/time.Second, enough)
+		size = min(size, c.size<<doublings)
 	}
 	return size
 }

@@ -1,7 +1,6 @@
 package inbox
 
 import (
-	"cmp"
 	"context"
 	"strconv"
 	"time"
@@ -12,7 +11,8 @@ import (
 // postgresInsert is the shape of PostgreSQL's INSERT of marks. To save round trips, that statement also checks
 // the expected marks, and sets the idle timeout until the transaction ends.
 type postgresInsert struct {
-	expected, marks int // 0, 1, or 2 for a list
+	// expected and marks say how many expected and new marks there are: 0, 1, or 2 for any larger number.
+	expected, marks int
 	idleTimeout     time.Duration
 }
 
@@ -22,6 +22,7 @@ const (
 	wasMissing  = `SELECT WHERE current_setting('ktxn.last_mark', true) = 'missing'`
 )
 
+// template returns the statement. Its parameters are those of the expected marks, followed by those of the new ones.
 func (s postgresInsert) template() string {
 	insert := [...]string{
 		// With Concurrency, each call has one mark. PostgreSQL would plan the statement for lists each time.
@@ -40,27 +41,35 @@ func (s postgresInsert) template() string {
 	return text + ` ON CONFLICT DO NOTHING`
 }
 
-// insertOnPostgres is insertAfter for sorted marks.
+// insertOnPostgres does the work of insertAfter on PostgreSQL. marks must be sorted.
 func (b *Box) insertOnPostgres(ctx context.Context, tx outbox.Tx, expected, marks []mark, idleTimeout time.Duration) (int64, error) {
-	shape := postgresInsert{min(len(expected), 2), min(len(marks), 2), idleTimeout}
+	shape := postgresInsert{expected: min(len(expected), 2), marks: min(len(marks), 2), idleTimeout: idleTimeout}
 	statement, ok := b.inserts.Load(shape)
 	if !ok {
 		statement, _ = b.inserts.LoadOrStore(shape, b.table.Expand(shape.template()))
 	}
 	args := b.appendPostgresArgs(make([]any, 0, 10), expected)
-	result, err := tx.ExecContext(ctx, statement.(string), b.appendPostgresArgs(args, marks)...)
+	args = b.appendPostgresArgs(args, marks)
+	result, err := tx.ExecContext(ctx, statement.(string), args...)
 	if err != nil {
 		return 0, err
 	}
-	if n, err := result.RowsAffected(); err != nil || n != 0 || len(expected) == 0 {
-		return n, err
+	inserted, err := result.RowsAffected()
+	if err != nil || inserted != 0 || len(expected) == 0 {
+		return inserted, err
 	}
-	if missing, err := b.exec(ctx, tx, wasMissing); err != nil || missing > 0 {
-		return 0, cmp.Or(err, errLastMarkMissing)
+	missing, err := b.exec(ctx, tx, wasMissing)
+	if err != nil {
+		return 0, err
+	}
+	if missing > 0 {
+		return 0, errLastMarkMissing
 	}
 	return 0, nil
 }
 
+// appendPostgresArgs appends the group and the four columns of the marks. For several marks, each column is one
+// comma-separated list.
 func (b *Box) appendPostgresArgs(args []any, marks []mark) []any {
 	switch len(marks) {
 	case 0:
@@ -70,8 +79,11 @@ func (b *Box) appendPostgresArgs(args []any, marks []mark) []any {
 	}
 	var topics, partitions, offsets, hashes []byte
 	for _, m := range marks {
-		topics = append(append(topics, ','), m.topic...)
-		partitions, offsets, hashes = appendItem(partitions, int64(m.partition)), appendItem(offsets, m.offset), appendItem(hashes, m.hash)
+		topics = append(topics, ',')
+		topics = append(topics, m.topic...)
+		partitions = appendItem(partitions, int64(m.partition))
+		offsets = appendItem(offsets, m.offset)
+		hashes = appendItem(hashes, m.hash)
 	}
 	return append(args, b.group, string(topics[1:]), string(partitions[1:]), string(offsets[1:]), string(hashes[1:]))
 }

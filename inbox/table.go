@@ -16,7 +16,8 @@ func (b *Box) checkTable(ctx context.Context, begin beginFunc, p partition, offs
 	m := []mark{{p.topic, p.index, offset, rand.Int64()}}
 	return b.inOwnTx(ctx, begin, p, func(ctx context.Context, tx ownTx) error {
 		for _, want := range []int64{1, 0} {
-			switch n, err := b.insert(ctx, tx.Tx, m, 0); {
+			n, err := b.insert(ctx, tx.Tx, m, 0)
+			switch {
 			case sqltext.IsReadOnly(err):
 				disconnect(ctx, tx.Tx, b.table.Dialect)
 				return err

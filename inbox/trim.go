@@ -13,6 +13,7 @@ import (
 	"github.com/ktxn/ktxn/outbox"
 )
 
+// trimBatch is how many of a partition's lowest marks one transaction considers for trimming.
 const trimBatch = 1000
 
 // Trim deletes the marks that are both older than [KeepFor] and below the group's committed offsets. For a
@@ -37,7 +38,9 @@ func (b *Box) Trim(ctx context.Context, db *sql.DB, nc *netclient.Client) (int64
 	return b.trim(ctx, identifiedOffsets(ctx, tc, b.group, anyOffsets), begin, make(map[partition]int64))
 }
 
-// trim takes the partitions in the map's random order. So processes rarely meet, and a partition that
+// trim deletes the old marks below the positions in o, and returns their number.
+//
+// It takes the partitions in the map's random order. So processes rarely meet, and a partition that
 // keeps failing starves no other. If two do meet, one finds its batch deleted and moves on.
 //
 // Rule 14: trim a partition from its lowest mark upward, leave no holes, and begin each batch at the floor.
@@ -46,8 +49,9 @@ func (b *Box) Trim(ctx context.Context, db *sql.DB, nc *netclient.Client) (int64
 // holds where each partition's floor was last seen.
 func (b *Box) trim(ctx context.Context, o offsets, begin beginFunc, floors map[partition]int64) (total int64, _ error) {
 	for p, at := range o.positions {
-		for deleted := int64(trimBatch); deleted >= trimBatch/2; total += deleted {
+		for {
 			began := time.Now()
+			var deleted int64
 			err := b.inOwnTx(ctx, begin, p, func(ctx context.Context, tx ownTx) (err error) {
 				deleted, floors[p], err = tx.trimLowest(ctx, floors[p], at)
 				return err
@@ -55,8 +59,12 @@ func (b *Box) trim(ctx context.Context, o offsets, begin beginFunc, floors map[p
 			if err != nil {
 				return total, fail("trim", err)
 			}
+			total += deleted
 			if b.table.Dialect == sqltext.SQLite { // its writers poll for the lock, and would starve
 				wait.Sleep(ctx, time.Since(began))
+			}
+			if deleted < trimBatch/2 {
+				break
 			}
 		}
 	}
@@ -70,14 +78,17 @@ var isOld = map[sqltext.Dialect]string{
 	sqltext.SQLite:   `created <= strftime('%Y-%m-%d %H:%M:%f', 'now', printf('%f seconds', ? / -1e6))`,
 }
 
+// isOld returns the condition that a mark is older than KeepFor.
 func (b *Box) isOld() sqltext.Statement {
 	return sqltext.Of(isOld[b.table.Dialect], b.keepFor.Microseconds())
 }
 
-// trimLowest commits one batch. It returns the number of its marks, and the floor or else 0.
+// trimLowest deletes one batch of the partition's lowest marks, and commits. It returns the number of deleted marks,
+// and the partition's floor, or 0 if none is known. lastFloor is where the floor was last seen.
 func (t ownTx) trimLowest(ctx context.Context, lastFloor int64, at position) (deleted, floor int64, err error) {
 	if lastFloor > 0 { // a restore may have lowered it, and a recreated topic has none
-		if floor, err = t.floorFrom(ctx, lastFloor, at.floorHash); err != nil {
+		floor, err = t.floorFrom(ctx, lastFloor, at.floorHash)
+		if err != nil {
 			return 0, lastFloor, err
 		}
 		floor = max(floor, 0)
@@ -87,7 +98,8 @@ func (t ownTx) trimLowest(ctx context.Context, lastFloor int64, at position) (de
 		return 0, floor, err
 	}
 	if floor == 0 { // rule 18: without a known floor, the batch may be below the offset at which the group began
-		switch first, err := t.firstVisited(ctx, last); {
+		first, err := t.firstVisited(ctx, last)
+		switch {
 		case err != nil:
 			return 0, 0, err
 		case first == none:
@@ -95,7 +107,8 @@ func (t ownTx) trimLowest(ctx context.Context, lastFloor int64, at position) (de
 			return deleted, 0, err
 		}
 	}
-	if deleted, err = t.raiseFloor(ctx, floor, last, at.floorHash); err != nil || deleted == 0 {
+	deleted, err = t.raiseFloor(ctx, floor, last, at.floorHash)
+	if err != nil || deleted == 0 {
 		return 0, floor, err
 	}
 	return deleted, last + 1, t.Commit()

@@ -34,7 +34,7 @@ type trimmer struct {
 	warnings transport.Warnings
 
 	mu      sync.Mutex
-	handled map[partition]bool // since the last pass
+	handled map[partition]bool // the partitions that have had records since the last pass
 }
 
 // note adds the partitions of marks to the next pass, and starts the passes if necessary.
@@ -53,9 +53,15 @@ func (t *trimmer) note(loop *loopcall.Loop, marks []mark, usesMetadata bool) {
 	}
 }
 
+// run makes a pass every TrimEvery on average, until ctx is done. It returns an error only if the database is behind
+// the group, and logs any other.
 func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop, usesMetadata bool) error {
 	floors := make(map[partition]int64)
-	for pass := 0; wait.Sleep(ctx, rand.N(2*min(t.box.trimEvery, math.MaxInt64/2))); pass++ {
+	for pass := 0; ; pass++ {
+		pause := rand.N(2 * min(t.box.trimEvery, math.MaxInt64/2))
+		if !wait.Sleep(ctx, pause) {
+			return nil
+		}
 		err := guard(ctx, func() error {
 			o := t.due(ctx, loop, pass%fullPassEvery == 0)
 			if usesMetadata { // first, or the floor could pass the offset to rewind to
@@ -78,14 +84,14 @@ func (t *trimmer) run(ctx context.Context, loop *loopcall.Loop, usesMetadata boo
 			loop.Transport.LoggerOf("inbox").Log(t.warnings.Level("trim"), "cannot trim marks", "group", loop.Group, "err", err)
 		}
 	}
-	return nil
 }
 
-// guard keeps the application's Begin from ending the process with a panic, and from blocking Run if it
-// ignores ctx.
+// guard runs pass in a goroutine and returns its error. It keeps the application's Begin from ending the process with a
+// panic, and from blocking Run if it ignores ctx.
 func guard(ctx context.Context, pass func() error) error {
 	done := make(chan error, 1)
-	member.Go(pass, func(value any, stack []byte) error { return &txnloop.PanicError{Value: value, Stack: stack} }, func(err error) { done <- err })
+	asError := func(value any, stack []byte) error { return &txnloop.PanicError{Value: value, Stack: stack} }
+	member.Go(pass, asError, func(err error) { done <- err })
 	select {
 	case err := <-done:
 		return err
@@ -99,7 +105,7 @@ func guard(ctx context.Context, pass func() error) error {
 	}
 }
 
-// due returns the positions for the next pass.
+// due returns the positions for the next pass, and clears t.handled. A full pass takes all partitions of the group.
 func (t *trimmer) due(ctx context.Context, loop *loopcall.Loop, isFull bool) offsets {
 	t.mu.Lock()
 	handled := t.handled

@@ -9,8 +9,10 @@ import (
 )
 
 const (
+	// pauseAfter is how long the handler may keep the database busy before it pauses.
 	pauseAfter = 400 * time.Millisecond
-	pauseFor   = 125 * time.Millisecond // a writer that waits for SQLite's lock tries it every 100 ms
+	// pauseFor is the length of that pause. A writer that waits for SQLite's lock tries it every 100 ms.
+	pauseFor = 125 * time.Millisecond
 )
 
 // turns runs a handler's transactions on SQLite one at a time, with pauses for other writers (rule 10).
@@ -19,7 +21,7 @@ type turns struct {
 	init  sync.Once
 	taken chan struct{} // its one slot guards the fields below
 	busy  time.Duration // time in transactions minus time between them, since the last pause
-	ended time.Time     // of the last turn
+	ended time.Time     // when the last turn ended
 }
 
 // take waits for a turn. The turn ends with ctx at the latest, as its transaction does, so a function that
@@ -31,9 +33,12 @@ func (t *turns) take(ctx context.Context) (end func(), _ error) {
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
-	if t.busy >= pauseAfter && !wait.Sleep(ctx, time.Until(t.ended.Add(pauseFor))) {
-		<-t.taken
-		return nil, context.Cause(ctx)
+	if t.busy >= pauseAfter {
+		hasPaused := wait.Sleep(ctx, time.Until(t.ended.Add(pauseFor)))
+		if !hasPaused {
+			<-t.taken
+			return nil, context.Cause(ctx)
+		}
 	}
 	began := time.Now()
 	if idle := began.Sub(t.ended); idle < pauseFor {

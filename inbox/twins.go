@@ -19,6 +19,7 @@ import (
 // It would be simpler to write no mark for an origin that is below the group's lowest row. But a group that has
 // dead-lettered its own first record needs that mark after a rewind.
 
+// twinsOf returns the twin of each mark.
 func twinsOf(marks []mark) []mark {
 	twins := slices.Clone(marks)
 	for i := range twins {
@@ -38,12 +39,12 @@ func (t ownTx) visited(from, to int64) sqltext.Statement {
 			` AND twin."offset" = m."offset" AND twin.hash_v1 = -1 - m.hash_v1) IS NULL`)
 }
 
-// lowestVisited is a derived table with the first few of those rows, up to an offset.
+// lowestVisited returns a derived table with the first few rows that have no twin, up to an offset.
 func (t ownTx) lowestVisited(to int64) sqltext.Statement {
 	return sqltext.Of(`(`).Join(t.visited(0, to)).Add(` ORDER BY "offset" LIMIT 16) lowest`)
 }
 
-// firstVisited returns the offset of the lowest of those rows, or none if there is none up to an offset.
+// firstVisited returns the offset of the lowest row that has no twin, or none if there is none up to an offset.
 func (t ownTx) firstVisited(ctx context.Context, to int64) (int64, error) {
 	return t.queryOffset(ctx, 0, sqltext.Of(`SELECT min("offset") FROM `).Join(t.lowestVisited(to)))
 }

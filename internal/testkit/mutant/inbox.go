@@ -37,7 +37,7 @@ func init() {
 
 		// Rule 2: commit no probe, and blame no record for an outage.
 		inboxMutant("inbox/commits-the-effect-of-a-probe", "^TestProbeLeavesNoEffect$/sqlite",
-			Edit{call, `return c.ended(ctx, "roll back", tx.Rollback())`, `return c.ended(ctx, "commit", tx.Commit())`}),
+			Edit{call, `return c.classify(ctx, "roll back", tx.Rollback())`, `return c.classify(ctx, "commit", tx.Commit())`}),
 		inboxMutant("inbox/skips-a-probe-whose-record-has-a-mark", "^TestProbeOfAMarkedRecordDoesNotHideAnOutage$",
 			Edit{call, "case c.IsProbe():", "case c.IsProbe() && inserted > 0:"}),
 		inboxMutant("inbox/own-database-errors-are-not-retriable", "^TestLostConnectionIsRetriableAtEveryStatement$/sqlite",
@@ -160,7 +160,7 @@ func init() {
 		inboxMutant("inbox/isolation-trial-uses-up-its-call", "^TestTrialThatCannotFinishEndsBeforeItsCall$/mariadb",
 			Edit{isolation, "WithTimeout(ctx, trialTime(ctx))", "WithTimeout(ctx, trialTimeout)"}),
 		inboxMutant("inbox/takes-a-canceled-isolation-trial-for-a-result", "^TestTrialIsRepeatedAfterItsCallWasCanceled$/mariadb",
-			Edit{isolation, "h.tryIsolation(ctx); ctx.Err() == nil", "h.tryIsolation(ctx); true"}),
+			Edit{isolation, "if ctx.Err() != nil {", "if false {"}),
 
 		// Rule 17, in inbox/origins.go: give a replayed dead letter the mark of its original too.
 		inboxMutant("inbox/applies-both-a-replayed-record-and-its-original", "^TestReplayRestoreAndRewindInEveryOrder$",
