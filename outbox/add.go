@@ -40,7 +40,7 @@ func (b *Box) Add(ctx context.Context, tx Tx, records ...*kgo.Record) error {
 		return fail("add", err)
 	}
 	var args []any
-	rows, size := 0, 0
+	var rows, size int // the number of rows in the next INSERT, and their bytes
 	for i, r := range records {
 		headers := encodeHeaders(b.headersOf(ctx, r))
 		var timestamp sql.NullInt64
@@ -48,14 +48,17 @@ func (b *Box) Add(ctx context.Context, tx Tx, records ...*kgo.Record) error {
 			timestamp = sql.NullInt64{Int64: r.Timestamp.UnixMilli(), Valid: true}
 		}
 		args = append(args, rand.Int64(), keyHash(r), r.Topic, nullable(r.Key), nullable(r.Value), nullable(headers), r.Partition, timestamp)
-		rows, size = rows+1, size+len(r.Key)+len(r.Value)+len(headers)
-		if rows < maxInsertRows && size < maxInsertBytes && i < len(records)-1 {
+		rows++
+		size += len(r.Key) + len(r.Value) + len(headers)
+		hasRoom := rows < maxInsertRows && size < maxInsertBytes
+		if hasRoom && i < len(records)-1 {
 			continue
 		}
 		if _, err := tx.ExecContext(ctx, b.table.Expand(insertInto+sqltext.Repeat(insertRow, rows)), args...); err != nil {
 			return fail("add", err)
 		}
-		args, rows, size = nil, 0, 0
+		args = nil
+		rows, size = 0, 0
 	}
 	return nil
 }
@@ -80,6 +83,7 @@ func (b *Box) checkAdd(tx Tx, records []*kgo.Record) error {
 	return nil
 }
 
+// headersOf returns the headers to store for r. With a propagator, they are a copy that includes the trace.
 func (b *Box) headersOf(ctx context.Context, r *kgo.Record) []kgo.RecordHeader {
 	if b.propagator == nil {
 		return r.Headers
@@ -93,8 +97,8 @@ func (b *Box) headersOf(ctx context.Context, r *kgo.Record) []kgo.RecordHeader {
 	return traced.Headers
 }
 
-// keyHash is equal for records that must stay in order, so that a query can cheaply leave out those behind
-// a failed row. A collision only makes another key wait too. It is a stored format.
+// keyHash returns a number that is equal for records that must stay in order, so that a query can cheaply leave out
+// those behind a failed row. A collision only makes another key wait too. The hash is a stored format.
 func keyHash(r *kgo.Record) int64 {
 	if r.Key == nil {
 		return rand.Int64()

@@ -32,8 +32,8 @@ func (b *Box) Failed(ctx context.Context, db *sql.DB, limit int) (failed []Faile
 	return failed, err
 }
 
-// failed returns the first failed rows from an ID on. Their index finds a few at once, but not in order, so
-// very many may have to be read in pages.
+// failed returns the first failed rows from an ID on. The index of failed rows finds a few quickly, but not in the order
+// of their IDs. If there are so many that the query times out, failed reads the table in pages.
 func (s *store) failed(ctx context.Context, from int64, limit int) ([]FailedRow, error) {
 	if err := checkLimit(limit); err != nil {
 		return nil, err
@@ -88,7 +88,8 @@ func (b *Box) DiscardTopic(ctx context.Context, db *sql.DB, topic string) (disca
 				return []any{&r.id, &r.nonce}
 			})
 			for some := range slices.Chunk(rows, maxListed) {
-				if err := s.onConn(ctx, func(conn *sql.Conn) error { return s.deleteRows(ctx, conn, some, maxListed) }); err != nil {
+				deleteSome := func(conn *sql.Conn) error { return s.deleteRows(ctx, conn, some, maxListed) }
+				if err := s.onConn(ctx, deleteSome); err != nil {
 					return false, err
 				}
 				discarded += int64(len(some))
@@ -118,7 +119,8 @@ const putBack = `UPDATE {} SET failure = NULL WHERE failure IS NOT NULL`
 // putBackAll changes each row by its id. For a single UPDATE, MySQL may scan the table, and then waits for
 // every writer that has added a row, while it locks out the relay.
 func (s *store) putBackAll(ctx context.Context) error {
-	for from := int64(lowestID); ; {
+	from := int64(lowestID)
+	for {
 		rows, err := s.failed(ctx, from, 1000)
 		if err != nil || len(rows) == 0 {
 			return err
@@ -142,6 +144,8 @@ func (b *Box) Discard(ctx context.Context, db *sql.DB, ids ...int64) error {
 	})
 }
 
+// changeFailed runs an UPDATE or DELETE of failed rows once for each ID. It returns ErrNotFailed with the IDs for which
+// the statement has changed no row.
 func (s *store) changeFailed(ctx context.Context, template string, ids []int64) error {
 	var others []int64
 	for _, id := range ids {

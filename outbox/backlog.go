@@ -43,11 +43,11 @@ var secondsSince = map[sqltext.Dialect]string{
 // census is a count of the table.
 type census struct {
 	Backlog
-	firstIDs map[string]int64 // of each topic's rows that have not failed
+	firstIDs map[string]int64 // the lowest ID of each topic, among the rows that have not failed
 }
 
-// count reads the table in pages. With skipsFailedKeys, the first IDs are not those of rows that wait for a
-// failed one, for which each page reads all failed rows.
+// count counts the table, in pages. With skipsFailedKeys, firstIDs also leaves out the rows that wait for a failed one.
+// That makes the query for each page read all failed rows.
 func (s *store) count(ctx context.Context, skipsFailedKeys bool) (census, error) {
 	isReady := `failure IS NULL`
 	if skipsFailedKeys {
@@ -68,6 +68,7 @@ func (s *store) count(ctx context.Context, skipsFailedKeys bool) (census, error)
 	return c, err
 }
 
+// scan adds the counts of one topic in one page.
 func (c *census) scan(rows *sql.Rows) error {
 	var failed, waiting int64
 	var seconds sql.NullFloat64
@@ -76,7 +77,8 @@ func (c *census) scan(rows *sql.Rows) error {
 	if err := rows.Scan(&failed, &waiting, &seconds, &first, &topic); err != nil {
 		return err
 	}
-	c.Failed, c.Rows = c.Failed+failed, c.Rows+waiting
+	c.Failed += failed
+	c.Rows += waiting
 	c.OldestAge = max(c.OldestAge, time.Duration(seconds.Float64*float64(time.Second)))
 	if _, ok := c.firstIDs[topic]; !ok && first.Valid {
 		c.firstIDs[topic] = first.Int64
@@ -89,17 +91,22 @@ const countInterval = 5 * time.Second
 // keepCounting updates the backlog until ctx is done. Only the active relay does so, and for at most a
 // twentieth of the time: counting is slowest during an outage, when the database can least afford it.
 func (w *worker) keepCounting(ctx context.Context) {
-	for failed := int64(0); ; {
+	var failed int64 // the number of failed rows in the last count
+	for {
 		began := time.Now()
 		bounded, cancel := context.WithTimeout(ctx, w.cfg.timeout)
-		c, err := w.store.count(bounded, 0 < failed && failed <= pageRows)
+		skipsFailedKeys := 0 < failed && failed <= pageRows
+		c, err := w.store.count(bounded, skipsFailedKeys)
 		cancel()
-		w.counted.Store(new(slices.Collect(maps.Values(c.firstIDs))))
+		firstIDs := slices.Collect(maps.Values(c.firstIDs))
+		w.counted.Store(&firstIDs)
 		delay := max(countInterval, min(20*time.Since(began), time.Minute))
-		switch failed = c.Failed; {
+		failed = c.Failed
+		switch {
 		case err == nil:
 			w.update(func() {
-				if w.health.backlog = new(c.Backlog); w.health.setAsideAt.Before(began) {
+				w.health.backlog = new(c.Backlog)
+				if w.health.setAsideAt.Before(began) {
 					w.health.setAsideAt = time.Time{}
 				}
 			})

@@ -38,7 +38,7 @@ func (d Dialect) String() string {
 type Box struct {
 	table      sqltext.Table
 	propagator Propagator
-	err        error
+	err        error // why the arguments of New were invalid, or nil
 }
 
 // Opt is an option for New. If one is given twice, the last one wins.
@@ -94,6 +94,7 @@ func New(d Dialect, opts ...Opt) *Box {
 // Err returns an error that wraps [ErrInvalid] if the arguments of New were invalid.
 func (b *Box) Err() error { return fail("new", b.check()) }
 
+// check returns an error unless New has created the Box from valid arguments.
 func (b *Box) check() error {
 	switch {
 	case b != nil && b.err != nil:
@@ -104,7 +105,7 @@ func (b *Box) check() error {
 	return nil
 }
 
-// withDB checks the arguments of a call, and wraps its error.
+// withDB checks the Box and db, and then runs call with a store for them. It wraps any error in an *Error for op.
 func (b *Box) withDB(op string, db *sql.DB, call func(*store) error) error {
 	if err := b.check(); err != nil {
 		return fail(op, err)

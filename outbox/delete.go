@@ -11,6 +11,7 @@ import (
 	"github.com/ktxn/ktxn/internal/sqltext"
 )
 
+// advance moves the state to a new batch and position, if it is still at the previous batch (rule 6).
 const advance = `UPDATE {_state} SET batch = ?, "position" = ? WHERE box = ? AND batch = ? AND id = 1`
 
 // deleteSent deletes the rows of the receipts between two progresses, by id and nonce (rule 5), and then
@@ -23,10 +24,12 @@ func (s *store) deleteSent(ctx context.Context, rows []rowID, limit int, from, t
 	advanceArgs := []any{to.batch, to.position, from.box, from.batch}
 	return s.onConn(ctx, func(conn *sql.Conn) error {
 		// For a large batch, RETURNING costs more than a second statement.
-		if s.table.Dialect == sqltext.Postgres && len(rows) > 0 && len(rows) <= min(limit, maxListed) {
+		isSmall := len(rows) > 0 && len(rows) <= min(limit, maxListed)
+		if s.table.Dialect == sqltext.Postgres && isSmall {
 			del := deleteOnPostgres(rows)
 			both := `WITH sent AS (` + del.Template + ` RETURNING 1) ` + advance + ` AND (SELECT count(*) FROM sent) = ?`
-			if n, err := s.execOn(ctx, conn, both, slices.Concat(del.Args, advanceArgs, []any{len(rows)})...); n > 0 || err != nil {
+			advanced, err := s.execOn(ctx, conn, both, slices.Concat(del.Args, advanceArgs, []any{len(rows)})...)
+			if advanced > 0 || err != nil {
 				return err
 			}
 		}
@@ -41,20 +44,24 @@ func (s *store) deleteSent(ctx context.Context, rows []rowID, limit int, from, t
 // maxListed is the most rows that a statement names by parameters of their own.
 const maxListed = 500
 
+// deleteRows deletes rows by ID and nonce, at most size in one statement. It is no error if a row is gone already, but
+// it is if one remains.
 func (s *store) deleteRows(ctx context.Context, conn *sql.Conn, rows []rowID, size int) error {
 	deletion := deleteOnPostgres
 	switch s.table.Dialect {
 	case sqltext.MySQL:
-		size, deletion = min(size, maxListed), deleteOnMySQL
+		size = min(size, maxListed)
+		deletion = deleteOnMySQL
 	case sqltext.SQLite:
 		deletion = deleteOnSQLite
 	}
 	for chunk := range slices.Chunk(rows, size) {
 		del := deletion(chunk)
-		switch n, err := s.execOn(ctx, conn, del.Template, del.Args...); {
-		case err != nil:
+		deleted, err := s.execOn(ctx, conn, del.Template, del.Args...)
+		if err != nil {
 			return err
-		case n == int64(len(chunk)):
+		}
+		if deleted == int64(len(chunk)) {
 			continue
 		}
 		for some := range slices.Chunk(chunk, maxListed) { // a predecessor may have deleted them
@@ -92,8 +99,10 @@ func deleteOnPostgres(rows []rowID) sqltext.Statement {
 	var ids, nonces []byte
 	lowest, highest := rows[0].id, rows[0].id
 	for _, r := range rows {
-		ids, nonces = strconv.AppendInt(append(ids, ','), r.id, 10), strconv.AppendInt(append(nonces, ','), r.nonce, 10)
-		lowest, highest = min(lowest, r.id), max(highest, r.id)
+		ids = appendItem(ids, r.id)
+		nonces = appendItem(nonces, r.nonce)
+		lowest = min(lowest, r.id)
+		highest = max(highest, r.id)
 	}
 	return sqltext.Of(
 		`DELETE FROM {} WHERE id BETWEEN ? AND ? AND ((id, nonce) IN (SELECT s.id, s.nonce FROM unnest((SELECT ?::bigint[]), (SELECT ?::bigint[])) AS s (id, nonce))) IS TRUE AND `+planEachTime,
@@ -116,8 +125,10 @@ func deleteOnMySQL(rows []rowID) sqltext.Statement {
 func deleteOnSQLite(rows []rowID) sqltext.Statement {
 	var pairs []byte
 	for _, r := range rows {
-		pairs = strconv.AppendInt(append(pairs, ",["...), r.id, 10)
-		pairs = append(strconv.AppendInt(append(pairs, ','), r.nonce, 10), ']')
+		pairs = append(pairs, ",["...)
+		pairs = strconv.AppendInt(pairs, r.id, 10)
+		pairs = appendItem(pairs, r.nonce)
+		pairs = append(pairs, ']')
 	}
 	return sqltext.Of(
 		`DELETE FROM {} WHERE (id, nonce) IN (SELECT json_extract(sent.value, '$[0]'), json_extract(sent.value, '$[1]') FROM json_each(?) AS sent)`,

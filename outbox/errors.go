@@ -61,12 +61,16 @@ func (e *Error) Error() string {
 // user has no session.
 func withoutAllowedCalls(err error) string {
 	text := fmt.Sprint(err)
-	for e, ok := errors.AsType[*txnsession.Error](err); ok; e, ok = errors.AsType[*txnsession.Error](e.Err) {
+	for {
+		e, ok := errors.AsType[*txnsession.Error](err)
+		if !ok {
+			return text
+		}
 		bare := *e
 		bare.Allowed = nil
 		text = strings.Replace(text, e.Error(), bare.Error(), 1)
+		err = e.Err
 	}
-	return text
 }
 
 // Unwrap returns the cause.

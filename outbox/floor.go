@@ -34,26 +34,33 @@ const margin = 128
 
 // floor knows where the next poll must begin. It does no I/O.
 type floor struct {
-	next  int64 // the lowest ID that must be read
-	top   int64 // the highest that has been
-	final int64 // no row with this ID or a lower one can still commit
-	gaps  gaps
-	// shortcut is what the floor may jump over on its way back up after a rewind, or nil.
+	// next is the floor itself: the lowest ID that the next poll must read.
+	next int64
+	// top is the highest ID that a poll has covered.
+	top int64
+	// final is an ID at and below which no row can still commit.
+	final int64
+	// gaps holds the IDs up to top at which a row may yet commit.
+	gaps gaps
+	// shortcut is the range that the floor may jump over on its way back up after a rewind, or nil. Earlier polls
+	// have accounted for its IDs.
 	shortcut *idRange
 }
 
 func newFloor() floor { return floor{next: lowestID} }
 
+// start returns the ID at which the next poll begins.
 func (f *floor) start() int64 { return f.next - margin }
 
-// isStray reports whether a row that does not wait cannot have this ID.
+// isStray reports whether a row with this ID is a stray, given that it does not wait: it is below the floor, and in no gap.
 func (f *floor) isStray(id int64) bool { return id < f.next && !f.gaps.contains(id) }
 
-// advance accounts for a poll that has read all rows from start to the ID through. The floor stops at the
-// first that is ready to be sent.
+// advance raises the floor after a poll that has read all rows from start to the ID through. The floor stops at the
+// first row that is ready to be sent. IDs without a row become gaps, unless they are final.
 func (f *floor) advance(rows []head, through int64) {
-	if through == highestID {
-		if through = f.top; len(rows) > 0 {
+	if through == highestID { // the poll has reached the end of the table, and IDs above the last row are no gaps
+		through = f.top
+		if len(rows) > 0 {
 			through = max(through, rows[len(rows)-1].id)
 		}
 	}
@@ -63,7 +70,8 @@ func (f *floor) advance(rows []head, through int64) {
 	}
 	f.gaps.close(idRange{f.start(), min(through, f.final)})
 	f.gaps.fill(rows)
-	if f.next = through + 1; f.shortcut != nil && f.shortcut.contains(f.next) {
+	f.next = through + 1
+	if f.shortcut != nil && f.shortcut.contains(f.next) {
 		f.next = f.shortcut.last + 1
 	}
 	for _, r := range rows {
@@ -77,7 +85,7 @@ func (f *floor) advance(rows []head, through int64) {
 	}
 }
 
-// pass spares the next poll the rows at the floor that have been deleted.
+// pass raises the floor over the consecutive IDs of deleted rows, so that the next poll need not read them.
 func (f *floor) pass(deleted []rowID) {
 	for _, r := range deleted {
 		if r.id == f.next {
@@ -95,14 +103,15 @@ func (f *floor) rewind(r idRange) {
 	f.next = min(f.next, r.first)
 }
 
-// mustRead keeps the shortcut above an ID.
+// mustRead trims the shortcut so that it begins above an ID, which the floor then cannot jump over.
 func (f *floor) mustRead(id int64) {
 	if f.shortcut != nil {
 		f.shortcut.first = max(f.shortcut.first, id+1)
 	}
 }
 
-// settle notes that no row up to an ID can still commit. One may just have, so those gaps are read once more.
+// settle notes that no row up to the ID final can still commit. One may just have committed, so settle rewinds the
+// floor to the gaps up to that ID. The next poll reads them once more, and closes them.
 func (f *floor) settle(final int64) {
 	if final <= f.final {
 		return

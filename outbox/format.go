@@ -23,11 +23,13 @@ func encodeHeaders(headers []kgo.RecordHeader) []byte {
 	}
 	b := []byte{headersVersion}
 	for _, h := range headers {
-		b = append(binary.AppendVarint(b, int64(len(h.Key))), h.Key...)
+		b = binary.AppendVarint(b, int64(len(h.Key)))
+		b = append(b, h.Key...)
 		if h.Value == nil {
 			b = binary.AppendVarint(b, -1)
 		} else {
-			b = append(binary.AppendVarint(b, int64(len(h.Value))), h.Value...)
+			b = binary.AppendVarint(b, int64(len(h.Value)))
+			b = append(b, h.Value...)
 		}
 	}
 	return b
@@ -43,7 +45,9 @@ func decodeHeaders(b []byte) (headers []kgo.RecordHeader, _ error) {
 	}
 	d := decoder{rest: b[1:]}
 	for len(d.rest) > 0 {
-		headers = append(headers, kgo.RecordHeader{Key: string(d.bytes()), Value: d.bytes()})
+		key := string(d.bytes())
+		value := d.bytes()
+		headers = append(headers, kgo.RecordHeader{Key: key, Value: value})
 	}
 	if d.err != nil {
 		return nil, fmt.Errorf("headers: %w", d.err)
@@ -62,10 +66,12 @@ type receipt struct {
 
 func (r receipt) encode() []byte {
 	b := make([]byte, 0, 2*binary.MaxVarintLen64+9*len(r.rows))
-	b = binary.AppendVarint(append(b, receiptVersion), r.batch)
+	b = append(b, receiptVersion)
+	b = binary.AppendVarint(b, r.batch)
 	var previous int64
 	for _, row := range r.rows {
-		b = binary.BigEndian.AppendUint64(binary.AppendVarint(b, row.id-previous), uint64(row.nonce))
+		b = binary.AppendVarint(b, row.id-previous)
+		b = binary.BigEndian.AppendUint64(b, uint64(row.nonce))
 		previous = row.id
 	}
 	return b
@@ -80,43 +86,55 @@ func decodeReceipt(b []byte) (r receipt, _ error) {
 	}
 	d := decoder{rest: b[1:]}
 	r.batch = d.varint()
-	for id := int64(0); len(d.rest) > 0; {
+	var id int64
+	for len(d.rest) > 0 {
 		id += d.varint()
-		if nonce := d.take(8); d.err == nil {
+		nonce := d.take(8)
+		if d.err == nil {
 			r.rows = append(r.rows, rowID{id, int64(binary.BigEndian.Uint64(nonce))})
 		}
 	}
 	return r, d.err
 }
 
-// decoder has nothing left after its first error.
+// decoder reads the fields of a stored format from rest. Its first error sets err and empties rest.
 type decoder struct {
 	rest []byte
 	err  error
 }
 
+// truncate records that the data ends too early or is corrupt.
+func (d *decoder) truncate() {
+	d.rest = nil
+	d.err = errTruncated
+}
+
 func (d *decoder) varint() int64 {
 	v, n := binary.Varint(d.rest)
 	if n <= 0 {
-		d.rest, d.err = nil, errTruncated
+		d.truncate()
 		return 0
 	}
 	d.rest = d.rest[n:]
 	return v
 }
 
-func (d *decoder) take(n int64) (b []byte) {
+// take returns the next n bytes, without copying them.
+func (d *decoder) take(n int64) []byte {
 	if n < 0 || n > int64(len(d.rest)) {
-		d.rest, d.err = nil, errTruncated
+		d.truncate()
 		return nil
 	}
-	b, d.rest = d.rest[:n:n], d.rest[n:]
+	b := d.rest[:n:n]
+	d.rest = d.rest[n:]
 	return b
 }
 
+// bytes reads a length and that many bytes. A length of -1 stands for nil.
 func (d *decoder) bytes() []byte {
-	if n := d.varint(); n != -1 {
-		return d.take(n)
+	n := d.varint()
+	if n == -1 {
+		return nil
 	}
-	return nil
+	return d.take(n)
 }

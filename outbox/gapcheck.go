@@ -16,7 +16,8 @@ func (s *sendingWorker) checkGaps(ctx context.Context, below int64) (isRewound b
 	}
 	err := s.step(ctx, opSelect, func(ctx context.Context) (err error) {
 		began := time.Now()
-		if isRewound, err = s.scanGaps(ctx, ranges); err != nil {
+		isRewound, err = s.scanGaps(ctx, ranges)
+		if err != nil {
 			return err
 		}
 		s.lookups.scanned(time.Since(began))
@@ -35,6 +36,7 @@ func (s *sendingWorker) checkGaps(ctx context.Context, below int64) (isRewound b
 	return isRewound, err
 }
 
+// scanGaps rewinds the floor to each of the ranges that has a row.
 func (s *sendingWorker) scanGaps(ctx context.Context, ranges []gap) (isRewound bool, _ error) {
 	for _, g := range ranges {
 		hasRow, err := s.hasRowIn(ctx, g)
@@ -53,14 +55,15 @@ func (s *sendingWorker) scanGaps(ctx context.Context, ranges []gap) (isRewound b
 	return isRewound, nil
 }
 
-// hasRowIn divides a gap for as long as the database cancels its query.
+// hasRowIn reports whether a gap has a row. If the database cancels the query, it tries each half of the gap.
 func (s *sendingWorker) hasRowIn(ctx context.Context, g gap) (bool, error) {
 	hasRow, err := s.store.hasRow(ctx, g, s.skipped.names(), len(s.holds.byKey) > 0)
 	if !sqltext.IsTimeout(err) || g.last-g.first < 4*margin {
 		return hasRow, err
 	}
 	middle := g.first + (g.last-g.first)/2
-	if hasRow, err = s.hasRowIn(ctx, gap{idRange{g.first, middle}, g.isJoined}); hasRow || err != nil {
+	hasRow, err = s.hasRowIn(ctx, gap{idRange{g.first, middle}, g.isJoined})
+	if hasRow || err != nil {
 		return hasRow, err
 	}
 	return s.hasRowIn(ctx, gap{idRange{middle + 1, g.last}, g.isJoined})
@@ -69,17 +72,21 @@ func (s *sendingWorker) hasRowIn(ctx context.Context, g gap) (bool, error) {
 // lookups decides how many IDs are checked one by one. Scanning a gap is cheaper, unless the scan runs into
 // rows that an old snapshot keeps alive. Its zero value is ready for use.
 type lookups struct {
-	lastScan time.Duration
-	raisedTo int
+	lastScan time.Duration // how long the last scan of the gaps took
+	raisedTo int           // the limit until raiseFor after raisedAt
 	raisedAt time.Time
 }
 
 const (
+	// usualLookups is the limit unless slow scans have raised it.
 	usualLookups = 256
-	lookupCost   = 10 * time.Microsecond // generously
-	raiseFor     = time.Minute           // then scans are tried again, since the snapshot may have ended
+	// lookupCost is a generous estimate of the time to look up one ID.
+	lookupCost = 10 * time.Microsecond
+	// raiseFor is how long a raised limit lasts. Scans are then tried again, since the snapshot may have ended.
+	raiseFor = time.Minute
 )
 
+// limit returns how many IDs one check may look up.
 func (l *lookups) limit() int {
 	if time.Since(l.raisedAt) < raiseFor {
 		return l.raisedTo
@@ -87,10 +94,14 @@ func (l *lookups) limit() int {
 	return usualLookups
 }
 
-// scanned allows as many lookups as would have been quicker. One slow scan may be chance, so it takes two.
+// scanned records how long a scan took, and raises the limit to as many lookups as would have been quicker. One slow
+// scan may be chance, so the faster of the last two counts.
 func (l *lookups) scanned(took time.Duration) {
-	if n := min(int(min(took, l.lastScan)/lookupCost), pageRows); n > l.limit() {
-		l.raisedTo, l.raisedAt = n, time.Now()
+	faster := min(took, l.lastScan)
+	affordable := min(int(faster/lookupCost), pageRows)
+	if affordable > l.limit() {
+		l.raisedTo = affordable
+		l.raisedAt = time.Now()
 	}
 	l.lastScan = took
 }

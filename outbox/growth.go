@@ -6,13 +6,15 @@ import "time"
 // times, whatever its size, so fewer transactions drain a backlog faster. Whatever works with batches of the usual
 // size must keep working, and be no slower.
 type growth struct {
-	usual, most int           // in rows; equal if the user has set BatchSize
-	maxBytes    int           // of a batch
-	maxTime     time.Duration // of a grown batch, from its poll to its deletion
+	// usual and most are the row limits of an ordinary and a fully grown batch. They are equal if the user has set
+	// BatchSize.
+	usual, most int
+	maxBytes    int           // the size limit of any batch
+	maxTime     time.Duration // how long a grown batch should take, from its poll to its deletion
 
-	timely   int       // how many rows would take maxTime at the pace of the last batch; 0 without a backlog
-	rowSize  int       // the recent average
-	failedAt time.Time // of the last grown batch
+	rowsInTime int       // how many rows would take maxTime at the pace of the last batch; 0 without a backlog
+	rowSize    int       // the average size of the rows that were selected last
+	failedAt   time.Time // when a grown batch last failed
 }
 
 const (
@@ -36,28 +38,30 @@ func (g *growth) limit() int {
 	if time.Since(g.failedAt) < growthPause {
 		return g.usual
 	}
-	rows := min(g.most, g.timely)
+	rows := min(g.most, g.rowsInTime)
 	// A batch that outgrew the read-ahead could lose more time than it gains.
 	room := readAheadBytes(g.maxBytes)
-	if isUsuallyReadAhead := g.usual <= room/g.rowSize; isUsuallyReadAhead {
-		margin := room / 20 // the next rows may be slightly larger
-		rows = min(rows, (room-margin)/g.rowSize)
+	isUsuallyReadAhead := g.usual <= room/g.rowSize
+	if isUsuallyReadAhead {
+		slack := room / 20 // the next rows may be slightly larger
+		rows = min(rows, (room-slack)/g.rowSize)
 	}
 	return max(g.usual, rows)
 }
 
 // finished notes how long a poll and its batch took. It assumes that all of that time grows with the rows.
 func (g *growth) finished(rows int, took time.Duration, hasMore bool) {
-	g.timely = 0
+	g.rowsInTime = 0
 	if hasMore {
-		g.timely = int(time.Duration(rows) * g.maxTime / max(took, time.Millisecond))
+		g.rowsInTime = int(time.Duration(rows) * g.maxTime / max(took, time.Millisecond))
 	}
 }
 
 // failed notes that a query for some rows, or their batch, has failed.
 func (g *growth) failed(rows int) {
-	g.timely = 0
-	if wasGrown := rows > g.usual; wasGrown {
+	g.rowsInTime = 0
+	wasGrown := rows > g.usual
+	if wasGrown {
 		g.failedAt = time.Now()
 	}
 }

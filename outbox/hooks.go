@@ -84,6 +84,7 @@ func (r *Relay) log(level kgo.LogLevel, msg string, keyvals ...any) {
 	r.tc.LoggerOf("outbox").Log(level, msg, append([]any{"relay", r.name}, keyvals...)...)
 }
 
+// reportCommit adds a commit to the stats, and passes it to the hooks.
 func (r *Relay) reportCommit(c Commit) {
 	r.update(func() {
 		r.stats.Rows += int64(c.Rows)
@@ -108,7 +109,8 @@ func (r *Relay) report(f Failure) {
 	transport.CallHooks(r.tc, func(h HookFailure) { h.OnRelayFailure(f) })
 }
 
-// kindOf keeps the warning for one topic or error code from suppressing that for another.
+// kindOf returns the key under which repeated warnings of a failure are suppressed. It includes the topic and the error
+// code, so that the warning for one does not suppress that for another.
 func kindOf(f Failure) string {
 	kind := f.Op
 	if e, ok := errors.AsType[*topicError](f.Err); ok {
@@ -120,12 +122,13 @@ func kindOf(f Failure) string {
 	return kind
 }
 
-// reportBlocked also shows the failure in Status, until something succeeds.
+// reportBlocked reports a failure, and shows it in Status until something succeeds.
 func (r *Relay) reportBlocked(f Failure) {
 	r.update(func() { r.health.err = f.Err })
 	r.report(f)
 }
 
+// reportSetAside counts and reports a row that has been set aside.
 func (r *Relay) reportSetAside(err *RowError) {
 	r.update(func() {
 		r.stats.SetAside++

@@ -16,10 +16,14 @@ import (
 //
 // MySQL needs none of this: outside a transaction, its queries lock nothing at any level.
 type isolation struct {
-	isKnown  atomic.Bool
-	isStrict atomic.Bool // stays true, since a pool's connections may differ after the default has changed
+	// isKnown is set once the default has been read. keepCounting clears it, so that it is read again.
+	isKnown atomic.Bool
+	// isStrict is set if a default other than READ COMMITTED has been seen. It stays set, since a pool's connections
+	// may differ after the default has changed.
+	isStrict atomic.Bool
 }
 
+// learnIsolation reads PostgreSQL's default isolation level, unless it is known.
 func (s *store) learnIsolation(ctx context.Context) error {
 	if s.table.Dialect != sqltext.Postgres || s.isolation.isKnown.Load() {
 		return nil
@@ -28,7 +32,9 @@ func (s *store) learnIsolation(ctx context.Context) error {
 	if err := s.db.QueryRowContext(ctx, `SHOW default_transaction_isolation`).Scan(&level); err != nil {
 		return err
 	}
-	s.isolation.isStrict.CompareAndSwap(false, level != "read committed")
+	if level != "read committed" {
+		s.isolation.isStrict.Store(true)
+	}
 	s.isolation.isKnown.Store(true)
 	return nil
 }
@@ -43,7 +49,8 @@ func asReadCommitted(st sqltext.Statement) sqltext.Statement {
 	var b strings.Builder
 	b.WriteString(`SET TRANSACTION ISOLATION LEVEL READ COMMITTED; `)
 	for i, part := range strings.Split(st.Template, "?") {
-		if b.WriteString(part); i == len(st.Args) {
+		b.WriteString(part)
+		if i == len(st.Args) {
 			break
 		}
 		switch arg := st.Args[i].(type) {

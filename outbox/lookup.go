@@ -25,9 +25,12 @@ const recheckAfter = time.Second
 
 // lookUpTopicsOf makes sure that the topic of each row that may be sent has just been found writable, or is skipped.
 func (s *sendingWorker) lookUpTopicsOf(ctx context.Context, rows []head) error {
-	due, oldest := make(map[string]bool), time.Now().Add(-recheckAfter)
+	due := make(map[string]bool)
+	oldest := time.Now().Add(-recheckAfter)
 	for _, r := range rows {
-		if at, ok := s.writable[r.topic]; (!ok || at.Before(oldest)) && !s.mustWait(r) {
+		at, ok := s.writable[r.topic]
+		needsLookup := !ok || at.Before(oldest)
+		if needsLookup && !s.mustWait(r) {
 			due[r.topic] = true
 		}
 	}
@@ -37,10 +40,11 @@ func (s *sendingWorker) lookUpTopicsOf(ctx context.Context, rows []head) error {
 	return s.lookUpSoon(ctx, slices.Sorted(maps.Keys(due)))
 }
 
+// isWritable reports whether this session's last lookup of a topic has found it writable.
 func (s *sendingWorker) isWritable(topic string) bool { return !s.writable[topic].IsZero() }
 
-// lookUpSoon does not wait for a silent broker, which the batch may not even need. After a deadline, the
-// transport asks another.
+// lookUpSoon calls lookUp with a short deadline, which doubles with each attempt. It thus does not wait for a silent
+// broker, which the batch may not even need: after a deadline, the transport queries another.
 func (s *sendingWorker) lookUpSoon(ctx context.Context, names []string) error {
 	return s.step(ctx, opFindTopic, func(ctx context.Context) error {
 		for limit := time.Second; ; limit *= 2 {
@@ -57,18 +61,20 @@ func (s *sendingWorker) lookUpSoon(ctx context.Context, names []string) error {
 
 var errOwnTopic = errors.New("it is the topic of the relay's receipts")
 
-// lookUp makes each topic writable or skipped.
+// lookUp queries the state of the topics, and enters each in s.writable or skips it (rule 12).
 func (s *sendingWorker) lookUp(ctx context.Context, names []string) error {
 	found, err := query.LookUpTopics(ctx, s.tc, names)
 	if err != nil {
 		return err
 	}
 	// A write without the ACL fails immediately, so that is checked only once.
-	forbidden, err := query.Forbidden(ctx, s.tc, kmsg.ACLOperationWrite, slices.DeleteFunc(slices.Clone(names), s.isWritable)...)
+	unverified := slices.DeleteFunc(slices.Clone(names), s.isWritable)
+	forbidden, err := query.Forbidden(ctx, s.tc, kmsg.ACLOperationWrite, unverified...)
 	if err != nil {
 		return err
 	}
-	minInSync, err := s.readMinInSync(ctx, slices.DeleteFunc(slices.Clone(names), func(name string) bool { return found[name].FewestInSync == 0 }))
+	lackingReplicas := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return found[name].FewestInSync == 0 })
+	minInSync, err := s.readMinInSync(ctx, lackingReplicas)
 	if err != nil {
 		return err
 	}
@@ -93,8 +99,8 @@ func (s *sendingWorker) lookUp(ctx context.Context, names []string) error {
 	return nil
 }
 
-// readMinInSync omits the topics whose configs are refused. Those are written, because otherwise each restart
-// of a broker would stop them.
+// readMinInSync returns the min.insync.replicas of the topics. It omits those whose configs cannot be read. The relay
+// writes to such a topic anyway, because otherwise each restart of a broker would stop it.
 func (s *sendingWorker) readMinInSync(ctx context.Context, names []string) (map[string]int, error) {
 	const key = "min.insync.replicas"
 	byTopic := make(map[string]int)

@@ -17,7 +17,7 @@ func (o relayOpt) apply(c *relayConfig) { o(c) }
 
 type relayConfig struct {
 	batchSize, batchBytes     int
-	grownBatchSize            int // during a backlog
+	grownBatchSize            int // the limit to which batchSize may grow during a backlog
 	pollEvery, lease, timeout time.Duration
 	producerOpts              []kgo.ProducerOpt
 }
@@ -57,6 +57,7 @@ func ProducerOpts(opts ...kgo.ProducerOpt) RelayOpt {
 	return relayOpt(func(c *relayConfig) { c.producerOpts = append(c.producerOpts, opts...) })
 }
 
+// readRelayOpts applies the options to the defaults, and validates the result.
 func readRelayOpts(opts []RelayOpt) (relayConfig, error) {
 	c := relayConfig{
 		batchSize: 5000, grownBatchSize: 20_000, batchBytes: 16 << 20,

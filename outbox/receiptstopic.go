@@ -35,16 +35,21 @@ func (w *worker) ensureReceiptsTopic(ctx context.Context) error {
 		case err != nil:
 		case !exists:
 			w.isTopicSound = false
-			if err = w.createReceiptsTopic(ctx); err == nil {
+			err = w.createReceiptsTopic(ctx)
+			if err == nil {
 				err = w.checkReceiptsTopic(ctx)
 			}
 		case !w.isTopicSound:
 			err = w.checkReceiptsTopic(ctx)
 		}
 		// Some brokers may not know a new topic yet.
-		if !member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.LeaderNotAvailable) || !logtopic.Backoff.Sleep(ctx, attempt) {
-			return transport.DeniedTopic(err, kmsg.ACLOperationWrite, w.name)
+		if member.IsAny(err, kerr.UnknownTopicOrPartition, kerr.LeaderNotAvailable) {
+			mayRetry := logtopic.Backoff.Sleep(ctx, attempt)
+			if mayRetry {
+				continue
+			}
 		}
+		return transport.DeniedTopic(err, kmsg.ACLOperationWrite, w.name)
 	}
 }
 
@@ -64,7 +69,8 @@ func (w *worker) createReceiptsTopic(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	configs["cleanup.policy"], configs[compactionLag] = "compact", strconv.FormatInt(keepReceiptsFor.Milliseconds(), 10)
+	configs["cleanup.policy"] = "compact"
+	configs[compactionLag] = strconv.FormatInt(keepReceiptsFor.Milliseconds(), 10)
 	if _, err := logtopic.Create(ctx, w.tc, w.name, 1, replicas, configs); err != nil {
 		var settings []string
 		for _, name := range slices.Sorted(maps.Keys(configs)) {
@@ -75,10 +81,14 @@ func (w *worker) createReceiptsTopic(ctx context.Context) error {
 	return nil
 }
 
+// checkReceiptsTopic returns ErrConfig if the topic is unfit for receipts, and sets isTopicSound if it passes. A topic
+// whose configs the ACLs hide passes with a warning.
 func (w *worker) checkReceiptsTopic(ctx context.Context) error {
 	err := logtopic.Check(ctx, w.tc, w.name, func(configs map[string]string) error {
 		err := checkReceiptsConfigs(configs)
-		if lag, unknown := strconv.ParseInt(configs[compactionLag], 10, 64); err == nil && unknown == nil && lag < keepReceiptsFor.Milliseconds() {
+		lag, parseErr := strconv.ParseInt(configs[compactionLag], 10, 64)
+		isLagShort := parseErr == nil && lag < keepReceiptsFor.Milliseconds()
+		if err == nil && isLagShort {
 			w.log(kgo.LogLevelWarn, "the receipts' topic has a "+compactionLag+" below seven days; after a restore of an older backup, the relay cannot continue", compactionLag, lag)
 		}
 		return err
@@ -94,7 +104,7 @@ func (w *worker) checkReceiptsTopic(ctx context.Context) error {
 	return err
 }
 
-// checkReceiptsConfigs accepts configs that the broker does not report.
+// checkReceiptsConfigs rejects the configs with which receipts could be lost. It accepts any that the broker does not report.
 func checkReceiptsConfigs(configs map[string]string) error {
 	if policy, ok := configs["cleanup.policy"]; ok && policy != "compact" {
 		return fmt.Errorf("cleanup.policy must be compact; it is %s, and the last receipt would expire", policy)

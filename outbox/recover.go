@@ -26,14 +26,14 @@ import (
 type sendingWorker struct {
 	*worker
 	sender   *sender
-	at       progress
-	writable map[string]time.Time // when each topic was last found to be
-	ahead    *pageAhead           // for the next poll, or nil
+	at       progress             // what the state table should hold
+	writable map[string]time.Time // when a lookup last found each topic writable
+	ahead    *pageAhead           // the page that was read ahead for the next poll, or nil
 }
 
 // recover deletes the rows that earlier sessions have sent. The order matters (rule 3): receipts read
-// before the start record is committed could lack a predecessor's last one. If it is not ready and has no
-// error, another session must recover.
+// before the start record is committed could lack a predecessor's last one. If recover returns neither isReady nor an
+// error, the caller must start another session.
 func (s *sendingWorker) recover(ctx context.Context) (isReady bool, _ error) {
 	stored, err := s.readOwnState(ctx)
 	if err != nil {
@@ -48,13 +48,15 @@ func (s *sendingWorker) recover(ctx context.Context) (isReady bool, _ error) {
 		return false, s.step(ctx, opDelete, func(ctx context.Context) error { return s.store.setFirstPosition(ctx, stored.box, start) })
 	}
 	s.at = stored
-	if err := s.replay(ctx, start); errors.Is(err, ErrReceiptsLost) {
+	err = s.replay(ctx, start)
+	if errors.Is(err, ErrReceiptsLost) {
 		// The state may be older than the receipts only because this process was frozen (rule 8).
-		if now, readErr := s.readOwnState(ctx); readErr != nil || now != stored {
+		now, readErr := s.readOwnState(ctx)
+		if readErr != nil || now != stored {
 			return false, readErr
 		}
-		return false, err
-	} else if err != nil {
+	}
+	if err != nil {
 		return false, err
 	}
 	s.update(func() { s.stats.Recoveries++ })
@@ -72,18 +74,19 @@ func (s *sendingWorker) recover(ctx context.Context) (isReady bool, _ error) {
 
 // start takes over the transactional ID, and returns the offset of the start record.
 func (s *sendingWorker) start(ctx context.Context) (offset int64, _ error) {
-	var pending []string
+	var pending []string // the topics of the rows that the predecessor may have been sending
 	depth := s.cfg.grownBatchSize
 	if s.isTakeover { // the predecessor may have passed over many rows that wait
 		depth = 1_000_000
 	}
-	if err := s.step(ctx, opSelect, func(ctx context.Context) (err error) {
+	err := s.step(ctx, opSelect, func(ctx context.Context) (err error) {
 		pending, err = s.store.firstTopics(ctx, s.floor.start(), depth)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return 0, err
 	}
-	err := s.step(ctx, opRecover, func(ctx context.Context) (err error) {
+	err = s.step(ctx, opRecover, func(ctx context.Context) (err error) {
 		if err := s.ensureReceiptsTopic(ctx); err != nil {
 			return err
 		}
@@ -96,18 +99,22 @@ func (s *sendingWorker) start(ctx context.Context) (offset int64, _ error) {
 		offset, err = s.sender.start(ctx, pending)
 		return err
 	})
-	s.isTakeover = s.isTakeover && err != nil
+	if err == nil {
+		s.isTakeover = false
+	}
 	return offset, err
 }
 
-// readOwnState fails if the lease is lost. Initialize would otherwise fence its holder.
+// readOwnState returns the stored progress. It fails if the lease is lost, since Initialize would otherwise fence the
+// relay that holds it.
 func (s *sendingWorker) readOwnState(ctx context.Context) (at progress, _ error) {
 	err := s.step(ctx, opLease, func(ctx context.Context) error {
 		if err := s.store.checkConnection(ctx); err != nil {
 			return err
 		}
 		st, err := s.store.readState(ctx, s.name)
-		if at = st.progress; err == nil && st.owner != s.owner {
+		at = st.progress
+		if err == nil && st.owner != s.owner {
 			return errLeaseLost
 		}
 		return err
@@ -118,28 +125,32 @@ func (s *sendingWorker) readOwnState(ctx context.Context) (at progress, _ error)
 // replay applies the committed receipts from the stored position to the start record.
 func (s *sendingWorker) replay(ctx context.Context, start int64) error {
 	var receipts *query.Snapshot
-	if err := s.step(ctx, opRecover, func(ctx context.Context) (err error) {
+	err := s.step(ctx, opRecover, func(ctx context.Context) (err error) {
 		receipts, err = s.awaitStable(ctx, start)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return err
 	}
 	sequence := receiptSequence{at: s.at, isAnchored: s.at.batch == 0}
 	// The start record is read too. Otherwise a missing READ ACL would not show until the first restart.
 	for offset := max(s.at.position, receipts.Partitions[0].Start); offset <= start; {
 		var records []*kgo.Record
-		if err := s.step(ctx, opRecover, func(ctx context.Context) (err error) {
+		err := s.step(ctx, opRecover, func(ctx context.Context) (err error) {
 			records, offset, err = receipts.Fetch(ctx, 0, offset)
 			return err
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 		for i, record := range records {
 			if err := sequence.add(record, start); err != nil {
 				return s.fail(opRecover, err)
 			}
+			hasNothingToApply := sequence.at == s.at && len(sequence.rows) == 0
 			// After a restore, one fetch lists more rows than the database may delete in time.
-			if sequence.at == s.at && len(sequence.rows) == 0 || len(sequence.rows) < s.cfg.batchSize && i < len(records)-1 {
+			mayCollectMore := len(sequence.rows) < s.cfg.batchSize && i < len(records)-1
+			if hasNothingToApply || mayCollectMore {
 				continue
 			}
 			if err := s.delete(ctx, sequence.rows, sequence.at); err != nil {
@@ -159,12 +170,13 @@ func (s *sendingWorker) replay(ctx context.Context, start int64) error {
 func (s *sendingWorker) awaitStable(ctx context.Context, offset int64) (*query.Snapshot, error) {
 	for attempt := 1; ; attempt++ {
 		receipts, err := query.TakeSnapshot(ctx, s.tc, s.name)
-		switch {
-		case err != nil:
+		if err != nil {
 			return nil, err
-		case len(receipts.Partitions) > 0 && receipts.Partitions[0].End > offset:
+		}
+		if len(receipts.Partitions) > 0 && receipts.Partitions[0].End > offset {
 			return receipts, nil
-		case !wait.Doubling(5*time.Millisecond, 50*time.Millisecond).Sleep(ctx, attempt):
+		}
+		if !wait.Doubling(5*time.Millisecond, 50*time.Millisecond).Sleep(ctx, attempt) {
 			return nil, fmt.Errorf("%w: an open transaction hides the last receipts; run ktxn hanging %s", context.Cause(ctx), s.name)
 		}
 	}
@@ -172,14 +184,17 @@ func (s *sendingWorker) awaitStable(ctx context.Context, offset int64) (*query.S
 
 // receiptSequence checks that no receipt is missing, and collects their rows.
 type receiptSequence struct {
-	at   progress
+	// at is the progress once rows are deleted.
+	at progress
+	// rows holds the rows of the receipts that have been added and not yet applied.
 	rows []rowID
 	// isAnchored is true once the receipt of the stored batch has been read. Compaction removes that only in
 	// favor of a later one, so the next is as good.
 	isAnchored bool
 }
 
-// add takes the next record of the receipts' topic. Those from the offset end on are a successor's.
+// add processes the next record of the receipts' topic, and fails if a receipt is missing before it. It ignores the
+// records from the offset end on, which are the start record and those of a successor.
 func (q *receiptSequence) add(record *kgo.Record, end int64) error {
 	if record.Offset >= end {
 		return nil
@@ -198,7 +213,9 @@ func (q *receiptSequence) add(record *kgo.Record, end int64) error {
 	case err != nil:
 		return lostf("the receipt at offset %d cannot be read: %w", record.Offset, err)
 	case r.batch == q.at.batch+1:
-		q.at.batch, q.at.position, q.rows = r.batch, record.Offset, append(q.rows, r.rows...)
+		q.at.batch = r.batch
+		q.at.position = record.Offset
+		q.rows = append(q.rows, r.rows...)
 	case r.batch != q.at.batch || q.isAnchored:
 		return lostf("receipt %d is followed by %d, at offset %d", q.at.batch, r.batch, record.Offset)
 	}

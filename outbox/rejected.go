@@ -36,15 +36,16 @@ func (s *sendingWorker) handleFailure(rows []row, err error) error {
 			s.skipTopic(topic, stalled)
 		}
 	}
-	failed, ok := errors.AsType[*recordError](err)
+	failed, isRecordError := errors.AsType[*recordError](err)
+	isReceiptRejected := isRecordError && failed.isReceipt && isRejection(err)
 	switch {
 	case errors.Is(err, errReinitialized):
 		s.log(kgo.LogLevelDebug, "the relay recovers", "cause", err)
 		return nil
-	case errors.Is(err, errTimeout), ok && failed.isReceipt && isRejection(err):
+	case errors.Is(err, errTimeout), isReceiptRejected:
 		s.sizer.shrink(len(rows))
 		return err
-	case !ok || failed.isReceipt:
+	case !isRecordError || failed.isReceipt:
 		return err
 	case isTopicFailure(err):
 		s.skipTopic(failed.topic, failed.err)
@@ -74,8 +75,8 @@ func holdBack(rows []row) {
 	}
 }
 
-// setAsideRejected is called once the other rows of the batch are deleted. A failed row holds back all rows with
-// its key, so after a crash, earlier ones would otherwise wait too.
+// setAsideRejected sets aside the rows of a batch that were rejected or cannot be decoded. Call it only once the other
+// rows are deleted. A failed row holds back all rows with its key, so after a crash, earlier ones would otherwise wait too.
 func (s *sendingWorker) setAsideRejected(ctx context.Context, rows []row) error {
 	if !slices.ContainsFunc(rows, hasErr) {
 		return nil
@@ -103,18 +104,22 @@ func (s *sendingWorker) setAside(ctx context.Context, r *row, cause error) error
 		return err
 	}
 	s.skipped.yield(r.topic)
-	s.hasNewFailure, s.progressAt = true, time.Now()
+	s.hasNewFailure = true
+	s.progressAt = time.Now()
 	s.reportSetAside(&RowError{ID: r.id, Topic: r.topic, Err: cause})
 	return nil
 }
 
-// maxFailureLength is that of MySQL's column.
+// maxFailureLength is the length of the failure column on MySQL.
 const maxFailureLength = 1000
 
+// setFailure stores the text of cause in a row. It is no error if the row is gone, but it is if the row is still there
+// without a failure (rule 14).
 func (s *store) setFailure(ctx context.Context, id rowID, cause error) error {
 	text := strings.ReplaceAll(cause.Error(), "\x00", "")
 	text = strings.ToValidUTF8(text[:min(len(text), maxFailureLength)], "")
-	if isSet, err := s.exec(ctx, `UPDATE {} SET failure = ? WHERE id = ? AND nonce = ?`, text, id.id, id.nonce); isSet || err != nil {
+	isSet, err := s.exec(ctx, `UPDATE {} SET failure = ? WHERE id = ? AND nonce = ?`, text, id.id, id.nonce)
+	if isSet || err != nil {
 		return err
 	}
 	waiting, err := column[int64](ctx, s, sqltext.Of(`SELECT id FROM {} WHERE id = ? AND nonce = ? AND failure IS NULL`, id.id, id.nonce))

@@ -83,7 +83,7 @@ type Relay struct {
 	propagator Propagator
 
 	isRunning atomic.Bool
-	warnings  transport.Warnings
+	warnings  transport.Warnings // chooses the log level of a failure that recurs
 
 	mu     sync.Mutex // guards what follows
 	stats  Stats
@@ -104,6 +104,7 @@ func (b *Box) Relay(db *sql.DB, nc *netclient.Client, name string, opts ...Relay
 	return r, nil
 }
 
+// configure validates the arguments of Box.Relay, and sets the relay's config, store and propagator.
 func (r *Relay) configure(s *store, propagator Propagator, opts []RelayOpt) (err error) {
 	switch {
 	case r.tc == nil:
@@ -111,15 +112,18 @@ func (r *Relay) configure(s *store, propagator Propagator, opts []RelayOpt) (err
 	case !request.IsValidTopic(r.name):
 		return invalidf("the name %.300q must be that of a topic: up to %d ASCII letters, digits, dots, underscores and hyphens", r.name, request.MaxTopicLen)
 	}
-	if r.cfg, err = readRelayOpts(opts); err != nil {
+	r.cfg, err = readRelayOpts(opts)
+	if err != nil {
 		return err
 	}
-	r.store, r.propagator = s, propagator
+	r.store = s
+	r.propagator = propagator
 	transport.CallHooks(r.tc, func(p Propagator) {
 		if r.propagator == nil {
 			r.propagator = p
 		}
 	})
+	// Creating a sender validates the options of its session and producers.
 	sender, err := r.newSender()
 	if err != nil {
 		return invalidf("%w", err)
@@ -158,4 +162,5 @@ func (r *Relay) Run(ctx context.Context) error {
 	return err
 }
 
+// fail wraps err in an *Error with the relay's name.
 func (r *Relay) fail(op string, err error) error { return &Error{Op: op, Relay: r.name, Err: err} }

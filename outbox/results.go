@@ -16,13 +16,14 @@ import (
 type results struct {
 	mu      sync.Mutex // promises may outlast a Commit that times out
 	written []*kgo.Record
-	failed  map[*kgo.Record]error // without those that have failed because of another
+	failed  map[*kgo.Record]error // omits the records that have failed only because another did
 }
 
 func newResults(records int) *results {
 	return &results{written: make([]*kgo.Record, 0, records), failed: make(map[*kgo.Record]error)}
 }
 
+// add is the promise of each record.
 func (res *results) add(r *kgo.Record, err error) {
 	res.mu.Lock()
 	defer res.mu.Unlock()
@@ -33,6 +34,7 @@ func (res *results) add(r *kgo.Record, err error) {
 	}
 }
 
+// snapshot returns a copy of the results so far.
 func (res *results) snapshot() (written map[*kgo.Record]bool, failed map[*kgo.Record]error) {
 	res.mu.Lock()
 	defer res.mu.Unlock()
@@ -45,7 +47,7 @@ func (res *results) snapshot() (written map[*kgo.Record]bool, failed map[*kgo.Re
 
 // stalledError is a transaction that ran out of time, and was not waiting for its receipt.
 type stalledError struct {
-	topics []string // those with rows that were not written
+	topics []string // the topics with rows that were not written
 	err    error
 }
 
@@ -62,7 +64,7 @@ func unwrittenTopics(rows []row, written map[*kgo.Record]bool) []string {
 	return slices.Collect(maps.Keys(topics))
 }
 
-// recordError is a transaction that failed in a row for topic, or else in the receipt.
+// recordError is the error of a transaction that has failed because of one record: the receipt, or else a row for topic.
 type recordError struct {
 	isReceipt bool
 	topic     string
@@ -72,6 +74,8 @@ type recordError struct {
 func (e *recordError) Error() string { return e.err.Error() }
 func (e *recordError) Unwrap() error { return e.err }
 
+// blame returns a *recordError if a transaction has certainly not committed, and a record was rejected or its topic
+// has failed. Otherwise it returns err, the transaction's error. own is the record for the receipts' topic, or nil.
 func blame(err error, failed map[*kgo.Record]error, own *kgo.Record, rows []row) error {
 	if !txnsession.IsNotCommitted(err) && !txnsession.IsAbortable(err) {
 		return err

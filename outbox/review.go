@@ -22,7 +22,8 @@ func (s *sendingWorker) review(ctx context.Context) (wasDue bool, _ error) {
 		if err := s.lookUpSoon(ctx, due); err != nil {
 			return true, err
 		}
-		s.release(slices.DeleteFunc(due, func(topic string) bool { return !s.isWritable(topic) }))
+		writable := slices.DeleteFunc(due, func(topic string) bool { return !s.isWritable(topic) })
+		s.releaseTopics(writable)
 	}
 	s.reviewedAt = time.Now()
 	return true, s.step(ctx, opSelect, func(ctx context.Context) error {
@@ -37,7 +38,8 @@ func (s *sendingWorker) review(ctx context.Context) (wasDue bool, _ error) {
 	})
 }
 
-func (s *sendingWorker) release(topics []string) {
+// releaseTopics stops skipping the topics, and rewinds the floor to their waiting rows.
+func (s *sendingWorker) releaseTopics(topics []string) {
 	for _, topic := range topics {
 		s.skipped.remove(topic)
 		if rows, ok := s.holds.releaseTopic(topic); ok {
@@ -49,7 +51,7 @@ func (s *sendingWorker) release(topics []string) {
 // reviewHolds notices rows that were put back or discarded, among the next n holds.
 func (s *sendingWorker) reviewHolds(ctx context.Context, n int) error {
 	for ; n > 0; n -= maxListed {
-		now, err := s.store.headsOf(ctx, s.at, s.holds.witnesses())
+		now, err := s.store.headsOf(ctx, s.at, s.holds.watchedIDs())
 		if err != nil {
 			return err
 		}
@@ -59,15 +61,17 @@ func (s *sendingWorker) reviewHolds(ctx context.Context, n int) error {
 		}
 	}
 	if s.holds.isEmpty() {
-		s.floor.gaps.fences = nil
+		s.floor.gaps.pageEnds = nil
 	}
 	return nil
 }
 
-// findStrays examines the first row of each topic in the last count. Most have been sent since.
+// findStrays starts the survey over if the last count has found a stray. It examines the first row of each topic in that
+// count, most of which have been sent since.
 func (s *sendingWorker) findStrays(ctx context.Context) error {
 	var ids []int64
-	if firsts := s.counted.Swap(nil); firsts != nil {
+	firsts := s.counted.Swap(nil)
+	if firsts != nil {
 		ids = slices.DeleteFunc(*firsts, func(id int64) bool { return !s.floor.isStray(id) })
 	}
 	found, err := s.store.headsOf(ctx, s.at, ids)
@@ -77,20 +81,23 @@ func (s *sendingWorker) findStrays(ctx context.Context) error {
 	return err
 }
 
+// startOver discards the survey because of a stray, so that the next poll begins at the lowest ID.
 func (s *sendingWorker) startOver(stray int64) {
 	s.log(kgo.LogLevelInfo, "a row has an ID that the relay has passed, so it reads the table from the start", "id", stray)
 	s.survey = newSurvey(s.store.table.Dialect)
 }
 
-// settleGaps asks PostgreSQL for a proof. The first comes before any poll, so that the rows that other relays
-// have sent do not become gaps. Without a proof, the relay is only slower.
+// settleGaps queries PostgreSQL for a proof that gaps are final, if one is due: see writers. The first proof comes
+// before any poll, so that the rows that other relays have sent do not become gaps. Without a proof, the relay is only
+// slower.
 func (s *sendingWorker) settleGaps(ctx context.Context) {
 	isNeeded := len(s.floor.gaps.list) > 0 || s.writers.dueAt.IsZero()
 	if s.store.table.Dialect != sqltext.Postgres || !isNeeded || time.Now().Before(s.writers.dueAt) {
 		return
 	}
 	final, err := s.writers.prove(ctx, s.store, s.floor.top)
-	if s.floor.settle(final); err != nil && ctx.Err() == nil {
+	s.floor.settle(final)
+	if err != nil && ctx.Err() == nil {
 		s.log(s.warnings.Level("pg_locks"), "cannot read pg_locks; polls may be slow while many rows wait or a snapshot is open", "err", err)
 	}
 }

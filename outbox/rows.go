@@ -14,10 +14,10 @@ import (
 // row is a selected row of the outbox.
 type row struct {
 	rowID
-	topic  string // the producer may change the record's
+	topic  string // a copy of record.Topic, which the producer may change
 	record kgo.Record
-	size   int
-	err    error // why the row cannot be decoded
+	size   int   // the bytes in its key, value and headers
+	err    error // why the row cannot be sent: it cannot be decoded, was rejected, or is held back
 }
 
 // head is a row without its record.
@@ -25,18 +25,19 @@ type head struct {
 	id       int64
 	keyHash  int64 // may be 0 while no row has failed
 	topic    string
-	isFailed bool
-	waits    bool // set by sortOut
+	isFailed bool // the row has been set aside
+	waits    bool // the row waits for its key or its topic; set by sortOut
 }
 
-// selection is the result of a query.
+// selection is the result of selectRows.
 type selection struct {
 	rows      []row
-	size      int
-	isFull    bool // more rows may be waiting
-	hasFailed bool // the rows end at a failed one
+	size      int  // the total size of rows
+	isFull    bool // the selection has stopped at a limit or at a failed row, so more rows may follow
+	hasFailed bool // the selection has stopped before a failed row
 }
 
+// fewRows is the number of rows from which a batch counts as large.
 const fewRows = 256
 
 var errStateChanged = errors.New("the state is not what this relay has left: it was restored, failed over or reset, or another relay is working")
@@ -48,7 +49,8 @@ func (s *store) withBatch(at progress, columns string, condition sqltext.Stateme
 	return st
 }
 
-// selectRows returns the rows with the lowest IDs, up to the first that has failed.
+// selectRows returns the rows with the lowest IDs that meet a condition. It stops before the first failed row, and at
+// maxRows or maxBytes. The first row may exceed maxBytes.
 func (s *store) selectRows(ctx context.Context, at progress, condition sqltext.Statement, maxRows, maxBytes int) (sel selection, _ error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -56,13 +58,15 @@ func (s *store) selectRows(ctx context.Context, at progress, condition sqltext.S
 	st := s.withBatch(at, `failure, id, nonce, topic, "key", "value", headers, "partition", "timestamp"`, condition, maxRows)
 	err := s.query(ctx, st, func(rows *sql.Rows) error {
 		r, batch, isFailed, err := scanner.scan(rows)
+		exceedsBytes := len(sel.rows) > 0 && sel.size+r.size > maxBytes
 		switch {
 		case err != nil:
 			return err
 		case batch != at.batch: // after a failover, these rows may have been sent
 			return errStateChanged
-		case isFailed || len(sel.rows) > 0 && sel.size+r.size > maxBytes:
-			sel.isFull, sel.hasFailed = true, isFailed
+		case isFailed || exceedsBytes:
+			sel.isFull = true
+			sel.hasFailed = isFailed
 			if !isFailed && s.table.Dialect != sqltext.SQLite {
 				cancel() // Close would read the rest, which may be gigabytes
 			}
@@ -71,14 +75,15 @@ func (s *store) selectRows(ctx context.Context, at progress, condition sqltext.S
 		if len(sel.rows) == fewRows { // there is a backlog
 			sel.rows = slices.Grow(sel.rows, maxRows-fewRows)
 		}
-		sel.rows, sel.size = append(sel.rows, r), sel.size+r.size
+		sel.rows = append(sel.rows, r)
+		sel.size += r.size
 		sel.isFull = len(sel.rows) == maxRows
 		return nil
 	})
 	return sel, err
 }
 
-// selectHeads returns those with the lowest IDs.
+// selectHeads returns the heads of up to limit rows that meet a condition, those with the lowest IDs.
 func (s *store) selectHeads(ctx context.Context, at progress, condition sqltext.Statement, limit int) (heads []head, _ error) {
 	var batch, failureLength, id, keyHash integer
 	var topic string
@@ -96,6 +101,7 @@ func (s *store) selectHeads(ctx context.Context, at progress, condition sqltext.
 	return heads, err
 }
 
+// headsOf returns the heads of the rows with the given IDs, omitting those that do not exist.
 func (s *store) headsOf(ctx context.Context, at progress, ids []int64) ([]head, error) {
 	if len(ids) == 0 {
 		return nil, nil
@@ -126,7 +132,8 @@ func (s *store) hasRow(ctx context.Context, g gap, skippedTopics []string, hasFa
 func (s *store) firstTopics(ctx context.Context, from int64, n int) (topics []string, _ error) {
 	err := s.eachPage(ctx, from, func(page sqltext.Statement) (bool, error) {
 		found, err := column[string](ctx, s, s.where(`DISTINCT topic`, page))
-		topics, n = append(topics, found...), n-pageRows
+		topics = append(topics, found...)
+		n -= pageRows
 		return n > 0, err
 	})
 	slices.Sort(topics)

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// rowScanner reads the result of selectStatement. With the conversions of database/sql, which reflect and
+// rowScanner reads the result of selectRows. With the conversions of database/sql, which reflect and
 // allocate, reading a batch would take longer than sending it.
 type rowScanner struct {
 	batch, id, nonce, partition, timestamp integer
@@ -17,6 +17,7 @@ type rowScanner struct {
 	columns                                []any
 }
 
+// scan returns the current row, the state's batch that was selected with it, and whether the row has been set aside.
 func (s *rowScanner) scan(rows *sql.Rows) (r row, batch int64, isFailed bool, _ error) {
 	if s.columns == nil {
 		s.columns = []any{&s.batch, &s.failure, &s.id, &s.nonce, &s.topic, &s.key, &s.value, &s.headers, &s.partition, &s.timestamp}
@@ -35,6 +36,7 @@ func (s *rowScanner) scan(rows *sql.Rows) (r row, batch int64, isFailed bool, _ 
 	return r, s.batch.Int64, s.failure != nil, nil
 }
 
+// integer is a sql.NullInt64 that scans an int64 without the conversions of database/sql.
 type integer struct{ sql.NullInt64 }
 
 func (i *integer) Scan(src any) error {
@@ -45,8 +47,8 @@ func (i *integer) Scan(src any) error {
 	return i.NullInt64.Scan(src)
 }
 
-// blob is nil only for NULL. Some drivers return an empty value as a nil slice, which would make it a
-// tombstone.
+// blob is a binary column, which is nil only for NULL. Some drivers return an empty value as a nil slice, which would
+// make the record a tombstone.
 type blob []byte
 
 func (b *blob) Scan(src any) error {

@@ -20,10 +20,10 @@ import (
 type sender struct {
 	session        *txnsession.Session
 	rows, receipts *producer.Producer
-	writer         *writer.Writer // of both producers
+	writer         *writer.Writer // the session's writer, which both producers share
 	receiptsTopic  string
 	propagator     Propagator
-	last           identity // after the last commit
+	last           identity // the session's identity after its last commit
 }
 
 type identity struct {
@@ -31,14 +31,15 @@ type identity struct {
 	epoch      int16
 }
 
-// newSender does no I/O.
+// newSender creates a session with producers for rows and for receipts. It does no I/O.
 func (r *Relay) newSender() (*sender, error) {
 	session, err := txnsession.New(r.nc, r.name, txnsession.TransactionTimeout(r.cfg.timeout))
 	if err != nil {
 		return nil, err
 	}
 	s := &sender{session: session, receiptsTopic: r.name, propagator: r.propagator}
-	if s.rows, err = producer.New(session, r.cfg.producerOpts...); err == nil {
+	s.rows, err = producer.New(session, r.cfg.producerOpts...)
+	if err == nil {
 		own := []kgo.ProducerOpt{kgo.DefaultProduceTopic(r.name), kgo.RecordPartitioner(kgo.ManualPartitioner())}
 		s.receipts, err = producer.New(session, slices.Concat(r.cfg.producerOpts, own)...)
 	}
@@ -92,6 +93,7 @@ func (s *sender) awaitMarkers(ctx context.Context) { door.Of(s.session).AwaitMar
 
 var errReinitialized = errors.New("the session was initialized again, so another relay may have worked in between")
 
+// begin begins a transaction, and fails with errReinitialized if that has changed the session's identity (rule 4).
 func (s *sender) begin(ctx context.Context) error {
 	if err := s.session.Begin(ctx); err != nil {
 		return err
@@ -122,11 +124,12 @@ func (s *sender) sift(ctx context.Context, at progress, rows []row) (progress, e
 	holdBack(rows)
 	res := newResults(len(rows))
 	s.writer.Expect(s.receiptsTopic)
-	stop, release := s.writer.Sift(), s.writer.Gather()
+	stopSifting := s.writer.Sift()
+	release := s.writer.Gather()
 	s.produce(ctx, rows, res)
 	release()
 	err := s.rows.Flush(ctx)
-	stop() // a rejected receipt must fail the transaction
+	stopSifting() // a rejected receipt must fail the transaction
 	written, failed := res.snapshot()
 	if err != nil || ctx.Err() != nil {
 		return at, &stalledError{unwrittenTopics(rows, written), cmp.Or(err, ctx.Err())}
@@ -136,8 +139,10 @@ func (s *sender) sift(ctx context.Context, at progress, rows []row) (progress, e
 		return at, blame(err, failed, nil, rows)
 	}
 	for i := range rows {
-		switch r := &rows[i]; {
+		r := &rows[i]
+		switch {
 		case r.err != nil, written[&r.record]:
+			// The row was left out, or is part of the transaction.
 		case isRejection(failed[&r.record]):
 			r.err = failed[&r.record]
 		default:
@@ -149,7 +154,7 @@ func (s *sender) sift(ctx context.Context, at progress, rows []row) (progress, e
 	return progress{at.box, at.batch + 1, offset}, err
 }
 
-// idsOf leaves out the rows with an error.
+// idsOf returns the IDs of the rows that have no error.
 func idsOf(rows []row) []rowID {
 	ids := make([]rowID, 0, len(rows))
 	for i := range rows {
@@ -160,7 +165,7 @@ func idsOf(rows []row) []rowID {
 	return ids
 }
 
-// produce leaves out the rows with an error.
+// produce produces the records of the rows that have no error. Their promises report to res.
 func (s *sender) produce(ctx context.Context, rows []row, res *results) {
 	promise := res.add
 	for i := range rows {
@@ -175,8 +180,8 @@ func (s *sender) produce(ctx context.Context, rows []row, res *results) {
 	}
 }
 
-// commit produces a record in the receipts' topic along with rows, and returns its offset. If some record
-// was at fault, the error is a *recordError.
+// commit produces own in the receipts' topic along with rows, commits the transaction, and returns the offset of own.
+// If some record was at fault, the error is a *recordError.
 func (s *sender) commit(ctx context.Context, own *kgo.Record, rows []row) (offset int64, _ error) {
 	res := newResults(len(rows) + 1)
 	release := s.writer.Gather()
@@ -191,7 +196,8 @@ func (s *sender) commit(ctx context.Context, own *kgo.Record, rows []row) (offse
 		}
 		return 0, blame(err, failed, own, rows)
 	}
-	if s.last = s.identity(); own.Offset < 0 {
+	s.last = s.identity()
+	if own.Offset < 0 {
 		return 0, errors.New("the broker has not reported the offset of the receipt")
 	}
 	return own.Offset, nil

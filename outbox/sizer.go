@@ -6,12 +6,13 @@ import "time"
 type sizer struct {
 	maxRows, maxBytes int
 
+	// The lowest of the next four limits decides how many rows a batch may have.
 	fitting  int // how many rows of the recent size fit into maxBytes
-	timely   int // lowered by a timeout, as under a quota
-	siftable int // lowered by rejected rows
+	timely   int // halved by a timeout, as under a quota, and raised again by fast batches
+	siftable int // lowered by rejected rows, and raised again by every batch that is sent
 	growth   growth
 
-	rejectedAt time.Time // of the last row
+	rejectedAt time.Time // when a row was last rejected
 }
 
 const (
@@ -28,18 +29,24 @@ func newSizer(cfg relayConfig) sizer {
 	return sizer{maxRows: maxRows, maxBytes: cfg.batchBytes, fitting: maxRows, timely: maxRows, siftable: maxRows, growth: newGrowth(cfg)}
 }
 
+// next returns the most rows that the next batch may have.
 func (s *sizer) next() int { return min(s.fitting, s.timely, s.siftable, s.growth.limit()) }
 
+// shouldSift reports whether a row was rejected so recently that the next batch should be sifted (rule 13).
 func (s *sizer) shouldSift() bool { return time.Since(s.rejectedAt) < siftFor }
 
-// selected leaves a margin, because a query that returns too much costs its connection.
+// selected learns the size of rows from the result of a query. It lets the next batch fill only four fifths of
+// maxBytes, because a query that returns too much costs its connection.
 func (s *sizer) selected(rows, bytes int) {
 	if rows > 0 {
-		s.fitting = max(1, min(s.maxRows, (s.maxBytes-s.maxBytes/5)/(bytes/rows+1)))
-		s.growth.rowSize = max(1, bytes/rows)
+		rowSize := bytes / rows
+		room := s.maxBytes - s.maxBytes/5
+		s.fitting = max(1, min(s.maxRows, room/(rowSize+1)))
+		s.growth.rowSize = max(1, rowSize)
 	}
 }
 
+// sent notes that a batch was sent, and allows twice as many rows. The limit from a timeout rises only if it was fast.
 func (s *sizer) sent(rows int, wasFast bool) {
 	s.siftable = max(s.siftable, 2*rows)
 	if wasFast {
@@ -47,11 +54,13 @@ func (s *sizer) sent(rows int, wasFast bool) {
 	}
 }
 
+// shrink limits the next batches to half of a number of rows that has proved too large.
 func (s *sizer) shrink(rows int) { s.timely = max(1, rows/2) }
 
 // rejected notes that n rows of a batch were rejected.
 func (s *sizer) rejected(n, rows int) {
-	s.siftable, s.rejectedAt = min(s.siftable, rejectsPerBatch*rows/n), time.Now()
+	s.siftable = min(s.siftable, rejectsPerBatch*rows/n)
+	s.rejectedAt = time.Now()
 }
 
 // aborted notes that a batch has failed for an unknown number of rejected rows. It guesses one in ten.

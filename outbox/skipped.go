@@ -16,23 +16,24 @@ import (
 // its whole transaction, and then fail it (rule 12).
 type skippedTopics struct {
 	byName   map[string]*skippedTopic
-	failures map[string]int // since a row of the topic was last sent
-	summary  error          // cached by err
+	failures map[string]int // how often each topic has failed since one of its rows was last sent
+	summary  error          // caches the result of err
 
 	yieldedAt time.Time // when the last yield began
-	yieldsAt  time.Time // when the next may
+	yieldsAt  time.Time // the earliest time at which the next yield may begin
 }
 
 type skippedTopic struct {
-	until    time.Time // its next lookup
-	err      error     // nil if it only yields
-	owesTurn bool      // it stays skipped until the other topics have had a batch, whatever the time
+	until    time.Time // the earliest time for the topic's next lookup
+	err      error     // why the topic cannot be written, or nil if it only yields
+	owesTurn bool      // the topic stays skipped until the other topics have had a batch, whatever the time
 }
 
 func (s *skippedTopics) has(topic string) bool { return s.byName[topic] != nil }
 func (s *skippedTopics) isEmpty() bool         { return len(s.byName) == 0 }
 func (s *skippedTopics) names() []string       { return slices.Sorted(maps.Keys(s.byName)) }
 
+// add skips a topic, unless it is skipped already, and returns its entry.
 func (s *skippedTopics) add(topic string) *skippedTopic {
 	if !s.has(topic) {
 		s.byName[topic] = &skippedTopic{owesTurn: true}
@@ -46,6 +47,7 @@ func (s *skippedTopics) remove(topic string) {
 	s.summary = nil
 }
 
+// keepOnly forgets the skipped topics that have no rows, and their failures.
 func (s *skippedTopics) keepOnly(hasRows func(topic string) bool) {
 	for name := range s.byName {
 		if !hasRows(name) {
@@ -73,10 +75,11 @@ func (s *skippedTopics) due() (names []string) {
 	return names
 }
 
-// yield gives the other topics one batch, so that a flood of rejected rows does not starve them. Finding
-// their rows means passing all of this topic's, so that gets at most half of the time.
+// yield skips a topic until the others have had one batch, so that a flood of rejected rows does not starve them.
+// Finding their rows means passing all of this topic's, so yields may take at most half of the time.
 func (s *skippedTopics) yield(topic string) {
-	if now := time.Now(); !now.Before(s.yieldsAt) && !s.has(topic) {
+	now := time.Now()
+	if !now.Before(s.yieldsAt) && !s.has(topic) {
 		s.add(topic)
 		s.yieldedAt = now
 	}
@@ -86,7 +89,8 @@ func (s *skippedTopics) yield(topic string) {
 // returns the topics that have only yielded, for the caller to release.
 func (s *skippedTopics) othersHadTurn() (yielded []string) {
 	for name, t := range s.byName {
-		if t.owesTurn = false; t.err == nil {
+		t.owesTurn = false
+		if t.err == nil {
 			yielded = append(yielded, name)
 		}
 	}
@@ -96,7 +100,7 @@ func (s *skippedTopics) othersHadTurn() (yielded []string) {
 	return yielded
 }
 
-// err names all topics that cannot be written, or is nil.
+// err returns an error that names all topics that cannot be written, or nil if there are none.
 func (s *skippedTopics) err() error {
 	if s.summary != nil || s.isEmpty() {
 		return s.summary
@@ -104,7 +108,8 @@ func (s *skippedTopics) err() error {
 	var all topicsError
 	for _, name := range s.names() {
 		if err := s.byName[name].err; err != nil {
-			all.topics, all.errs = append(all.topics, name), append(all.errs, err)
+			all.topics = append(all.topics, name)
+			all.errs = append(all.errs, err)
 		}
 	}
 	if len(all.errs) == 1 {
@@ -142,10 +147,12 @@ func (e *topicError) Error() string {
 
 func (e *topicError) Unwrap() error { return e.err }
 
+// skipTopic makes a topic's rows wait, and reports why. The time until its next lookup grows with each failure.
 func (w *worker) skipTopic(topic string, cause error) {
 	t := w.skipped.add(topic)
 	w.skipped.failures[topic]++
 	backoff := wait.UpTo(maxBackoff).After(w.skipped.failures[topic] + 1)
-	t.until, t.err = time.Now().Add(backoff), &topicError{topic, cause}
+	t.until = time.Now().Add(backoff)
+	t.err = &topicError{topic, cause}
 	w.report(Failure{Err: w.fail(opFindTopic, t.err), Backoff: backoff})
 }

@@ -12,8 +12,8 @@ import (
 // progress is how far the receipts have been applied: the rows of all up to batch are deleted.
 type progress struct {
 	box      string // the key of the receipts, which is random
-	batch    int64
-	position int64 // the offset of that batch's receipt, or where the first may be
+	batch    int64  // the number of the last receipt whose rows are deleted, or 0
+	position int64  // the offset of that receipt; if batch is 0, the lowest offset at which the first may be
 }
 
 // unpositioned is the position after a Reset, until a relay replaces it with the end of the topic.
@@ -21,18 +21,18 @@ const unpositioned = -1
 
 // lease says which relay should work. Exactly once does not depend on it.
 type lease struct {
-	owner     string // empty: none
-	heartbeat int64
+	owner     string // the worker that holds the lease, or empty if none does
+	heartbeat int64  // a counter that the owner increments
 }
 
 // state is the one row of the state table. With sql_safe_updates, MySQL rejects an UPDATE without its id.
 type state struct {
 	progress
 	lease
-	name string // empty until the first relay starts
+	name string // the relay's name; empty until the first relay starts
 }
 
-// readState fails if a relay of that name must not use the outbox.
+// readState returns the state. It fails if a relay of this name and release must not use the outbox.
 func (s *store) readState(ctx context.Context, name string) (st state, _ error) {
 	var minVersion int
 	err := s.queryRow(ctx, sqltext.Of(`SELECT min_version, name, box, batch, "position", owner, heartbeat FROM {_state}`),
@@ -54,7 +54,7 @@ func (s *store) missingState() error {
 	return fmt.Errorf("%s has no row: call Migrate, or run the last script of Schema", s.table.Expand(`{_state}`))
 }
 
-// takeLease succeeds if the lease is still as it was seen. The first relay also stores its name.
+// takeLease takes the lease if it is still as it was seen, and reports whether it did. The first relay also stores its name.
 func (s *store) takeLease(ctx context.Context, seen lease, owner, name string) (bool, error) {
 	isHeld, err := s.exec(ctx, `UPDATE {_state} SET owner = ?, name = ?, heartbeat = heartbeat + 1 WHERE owner = ? AND heartbeat = ? AND name IN ('', ?) AND id = 1`,
 		owner, name, seen.owner, seen.heartbeat, name)
@@ -77,6 +77,7 @@ func (s *store) releaseLease(ctx context.Context, owner string) error {
 	return err
 }
 
+// setFirstPosition stores the position after a Reset, unless another relay has done so.
 func (s *store) setFirstPosition(ctx context.Context, box string, position int64) error {
 	_, err := s.exec(ctx, `UPDATE {_state} SET "position" = ? WHERE box = ? AND "position" = ? AND id = 1`, position, box, unpositioned)
 	return err

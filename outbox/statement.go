@@ -7,8 +7,8 @@ import (
 	"github.com/ktxn/ktxn/internal/sqltext"
 )
 
-// number hides a value from PostgreSQL's planner, whose statistics describe the table before the backlog. For
-// values that it cannot see, it assumes that a range is small.
+// number returns a parameter whose value is hidden from PostgreSQL's planner, because its statistics describe the table
+// before the backlog. For values that the planner cannot see, it assumes that a range is small.
 func (s *store) number(n int64) sqltext.Statement {
 	if s.table.Dialect == sqltext.Postgres {
 		return sqltext.Of(`(SELECT ?::bigint)`, n)
@@ -42,17 +42,21 @@ func (s *store) inRange(r idRange) sqltext.Statement {
 	return condition
 }
 
-// among returns the condition for at least one ID. There may be more than a statement can have parameters.
+// among returns the condition that a row has one of the IDs. ids must not be empty, and may have more elements than a
+// statement can have parameters.
 func (s *store) among(ids []int64) sqltext.Statement {
 	var list []byte
 	for _, id := range ids {
-		list = strconv.AppendInt(append(list, ','), id, 10)
+		list = appendItem(list, id)
 	}
 	if s.table.Dialect == sqltext.Postgres {
 		return sqltext.Of(`id = ANY ((SELECT ?::bigint[])::bigint[])`, "{"+string(list[1:])+"}")
 	}
 	return sqltext.Of(`id IN (` + string(list[1:]) + `)`)
 }
+
+// appendItem appends a comma and a number.
+func appendItem(list []byte, n int64) []byte { return strconv.AppendInt(append(list, ','), n, 10) }
 
 // hasNoFailedKey returns the condition for rows that have not failed, and do not wait for one that has.
 func (s *store) hasNoFailedKey() string {
@@ -73,7 +77,8 @@ func (s *store) lowest(columns string, condition sqltext.Statement, limit int) s
 	return s.selectBy(columns, sqltext.Of(preferIndex)).Join(condition).Add(` ORDER BY id LIMIT ?`, limit)
 }
 
-// selectBy returns a query up to its condition.
+// selectBy returns the start of a query, to which the caller appends a condition. It includes the hints that make the
+// database use the primary key.
 func (s *store) selectBy(columns string, postgresHint sqltext.Statement) sqltext.Statement {
 	query := sqltext.Of(`SELECT ` + columns + ` FROM {}`)
 	switch s.table.Dialect {

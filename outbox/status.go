@@ -42,12 +42,13 @@ func (s Status) MarshalJSON() ([]byte, error) {
 type health struct {
 	isActive   bool
 	err        error // the last failure, until something succeeds
-	skipped    error // of the skipped topics
+	skipped    error // why the skipped topics cannot be written, or nil
 	lastCommit time.Time
-	backlog    *Backlog  // never modified
-	setAsideAt time.Time // of the last row; zero once a count has begun after that
+	backlog    *Backlog  // the last count, or nil; it is replaced, and never modified
+	setAsideAt time.Time // when a row was last set aside; zero once backlog is from a later count
 }
 
+// update calls change with r.mu held.
 func (r *Relay) update(change func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -70,5 +71,6 @@ func (r *Relay) Status() Status {
 }
 
 func (h *health) hasFailedRows() bool {
-	return !h.setAsideAt.IsZero() || h.backlog != nil && h.backlog.Failed > 0
+	isInLastCount := h.backlog != nil && h.backlog.Failed > 0
+	return isInLastCount || !h.setAsideAt.IsZero()
 }

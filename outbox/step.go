@@ -25,7 +25,7 @@ const (
 // stallAfter is how long a step may take before it is reported.
 const stallAfter = 10 * time.Second
 
-// step calls do within the relay's timeout, and wraps its error.
+// step calls do within the relay's timeout, and wraps its error. If do is still running after stallAfter, step reports that.
 func (r *Relay) step(ctx context.Context, op string, do func(context.Context) error) error {
 	bounded, cancel := context.WithTimeout(ctx, r.cfg.timeout)
 	defer cancel()
@@ -36,7 +36,8 @@ func (r *Relay) step(ctx context.Context, op string, do func(context.Context) er
 		r.reportBlocked(Failure{Err: r.fail(op, r.withUnendedTopics(ctx, op, err))})
 	})
 	err := do(bounded)
-	if !stall.Stop() {
+	isReporting := !stall.Stop()
+	if isReporting {
 		<-reported
 	}
 	switch {
@@ -52,6 +53,7 @@ func (r *Relay) step(ctx context.Context, op string, do func(context.Context) er
 
 var errTimeout = errors.New("exceeded the Timeout")
 
+// awaitedBy returns what an operation waits for, for use in an error's text.
 func awaitedBy(op string) string {
 	switch op {
 	case opRecover, opFindTopic, opSend:

@@ -19,7 +19,7 @@ type store struct {
 	isolation isolation
 }
 
-// exec reports whether the statement has changed a row.
+// exec runs a statement, and reports whether it has changed a row.
 func (s *store) exec(ctx context.Context, template string, args ...any) (bool, error) {
 	var n int64
 	err := s.onConn(ctx, func(conn *sql.Conn) (err error) {
@@ -29,6 +29,7 @@ func (s *store) exec(ctx context.Context, template string, args ...any) (bool, e
 	return n > 0, err
 }
 
+// execOn runs a statement on conn, at READ COMMITTED on PostgreSQL (rule 17). It returns the number of changed rows.
 func (s *store) execOn(ctx context.Context, conn *sql.Conn, template string, args ...any) (changed int64, _ error) {
 	st := sqltext.Of(template, args...)
 	if s.isolation.isStrict.Load() {
@@ -54,13 +55,15 @@ func (s *store) onConn(ctx context.Context, write func(*sql.Conn) error) error {
 		if err != nil {
 			return err
 		}
-		if err = write(conn); sqltext.IsReadOnly(err) {
+		err = write(conn)
+		if sqltext.IsReadOnly(err) {
 			if s.table.Dialect == sqltext.Postgres { // PgBouncer would keep its own connection to the server
 				_, _ = conn.ExecContext(ctx, `SELECT pg_terminate_backend(pg_backend_pid()) WHERE current_setting('transaction_read_only')::boolean`)
 			}
 			_ = conn.Raw(func(any) error { return driver.ErrBadConn })
 		}
-		if _ = conn.Close(); retries == 0 || !errors.Is(err, driver.ErrBadConn) {
+		_ = conn.Close()
+		if retries == 0 || !errors.Is(err, driver.ErrBadConn) {
 			return err
 		}
 	}
@@ -88,6 +91,7 @@ type querier interface {
 	BeginTx(ctx context.Context, opts *sql.TxOptions) (*sql.Tx, error)
 }
 
+// queryOn runs a query on db, and calls scan for each row until that returns an error or errEnough.
 func (s *store) queryOn(ctx context.Context, db querier, st sqltext.Statement, scan func(*sql.Rows) error) error {
 	run := db.QueryContext
 	if s.isolation.isStrict.Load() {
@@ -104,16 +108,18 @@ func (s *store) queryOn(ctx context.Context, db querier, st sqltext.Statement, s
 	}
 	defer rows.Close()
 	for rows.Next() {
-		if err := scan(rows); errors.Is(err, errEnough) {
+		err := scan(rows)
+		if errors.Is(err, errEnough) {
 			return nil
-		} else if err != nil {
+		}
+		if err != nil {
 			return err
 		}
 	}
 	return rows.Err()
 }
 
-// queryRow is for a query with one row at most. Without one, it returns sql.ErrNoRows.
+// queryRow scans the result of a query that has at most one row. Without a row, it returns sql.ErrNoRows.
 func (s *store) queryRow(ctx context.Context, st sqltext.Statement, columns ...any) error {
 	missing := sql.ErrNoRows
 	err := s.query(ctx, st, func(rows *sql.Rows) error {
@@ -125,18 +131,19 @@ func (s *store) queryRow(ctx context.Context, st sqltext.Statement, columns ...a
 
 // collect returns the results of a query, or none after an error. fields says where the columns go.
 func collect[T any](ctx context.Context, s *store, st sqltext.Statement, fields func(*T) []any) (values []T, _ error) {
-	if err := s.query(ctx, st, func(rows *sql.Rows) error {
+	err := s.query(ctx, st, func(rows *sql.Rows) error {
 		var v T
 		err := rows.Scan(fields(&v)...)
 		values = append(values, v)
 		return err
-	}); err != nil {
+	})
+	if err != nil {
 		return nil, err
 	}
 	return values, nil
 }
 
-// column is collect for one column.
+// column returns the values of a query that has one column.
 func column[T int64 | string](ctx context.Context, s *store, st sqltext.Statement) ([]T, error) {
 	return collect(ctx, s, st, func(v *T) []any { return []any{v} })
 }

@@ -24,19 +24,30 @@ type worker struct {
 	*Relay
 	survey
 
-	owner   string                  // in the lease
-	counted atomic.Pointer[[]int64] // from keepCounting to findStrays
+	// owner identifies this worker in the lease.
+	owner string
+	// counted passes the lowest ID of each topic in the last count from keepCounting to findStrays.
+	counted atomic.Pointer[[]int64]
 
 	// What follows outlives a session, because each failed batch ends one.
-	surveyedAt    progress // the survey holds while the state is this
-	sizer         sizer
-	skipped       skippedTopics
-	deleteLimit   int       // rows per statement; lowered by a timeout
-	isTakeover    bool      // no session has started since it took the lease
-	hasNewFailure bool      // the next poll will meet a failed row
-	isTopicSound  bool      // the receipts' topic has been checked
-	progressAt    time.Time // when it last had no work or did some
-	failures      int       // since then
+
+	// surveyedAt is the progress at which the last session ended, or zero if its error casts doubt on the survey.
+	// The next session keeps the survey only if it recovers to the same progress.
+	surveyedAt progress
+	sizer      sizer
+	skipped    skippedTopics
+	// deleteLimit is the most rows that one statement deletes. A timeout lowers it.
+	deleteLimit int
+	// isTakeover is set from when the worker takes the lease until a session has committed its start record.
+	isTakeover bool
+	// hasNewFailure is set if the next poll will meet a failed row that has no hold yet.
+	hasNewFailure bool
+	// isTopicSound is set once the receipts' topic has passed its check.
+	isTopicSound bool
+	// progressAt is when the worker last got some work done, or found that there was none.
+	progressAt time.Time
+	// failures counts the sessions that have failed since recordProgress was last called.
+	failures int
 }
 
 func newWorker(r *Relay) *worker {
@@ -60,6 +71,7 @@ func isFatal(err error) bool {
 	return member.IsAny(err, ErrReceiptsLost, ErrOtherName, ErrVersion, ErrConfig, kgo.ErrClientClosed, kerr.InvalidTransactionTimeout)
 }
 
+// run alternates between waiting for the lease and leading, until ctx is done or an error is fatal.
 func (w *worker) run(ctx context.Context) error {
 	for ctx.Err() == nil {
 		if err := w.awaitLease(ctx); err != nil {
@@ -78,13 +90,14 @@ func (w *worker) run(ctx context.Context) error {
 	return nil
 }
 
+// standbyInterval returns how often a standby reads the lease.
 func (w *worker) standbyInterval() time.Duration { return min(w.cfg.lease/10, time.Second) }
 
 // awaitLease returns once the worker holds the lease, or ctx is done. It takes over when the heartbeat has
 // stood still for a lease by this process's clock, so clocks need not agree (rule 11).
 func (w *worker) awaitLease(ctx context.Context) error {
-	var seen lease
-	var seenAt time.Time
+	var seen lease       // the lease as it was last read
+	var seenAt time.Time // when it was first read with that value; zero at the start and after an error
 	for {
 		isHeld := false
 		err := w.step(ctx, opLease, func(ctx context.Context) error {
@@ -103,9 +116,12 @@ func (w *worker) awaitLease(ctx context.Context) error {
 				}
 			}
 			if st.lease != seen || seenAt.IsZero() {
-				seen, seenAt = st.lease, time.Now()
+				seen = st.lease
+				seenAt = time.Now()
 			}
-			if st.owner == "" || st.owner == w.owner || time.Since(seenAt) >= w.cfg.lease {
+			isAvailable := st.owner == "" || st.owner == w.owner
+			hasExpired := time.Since(seenAt) >= w.cfg.lease
+			if isAvailable || hasExpired {
 				isHeld, err = w.store.takeLease(ctx, seen, w.owner, w.name)
 			}
 			return err
@@ -136,7 +152,7 @@ func (w *worker) isClientClosed() bool {
 	}
 }
 
-// releaseLease spares the other relays the wait.
+// releaseLease gives the lease up, so that the other relays need not wait until it expires.
 func (w *worker) releaseLease(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
@@ -163,7 +179,9 @@ func (w *worker) lead(ctx context.Context) (err error) {
 		w.log(kgo.LogLevelInfo, "the relay is not active", "cause", err)
 	}()
 	w.survey = newSurvey(w.store.table.Dialect)
-	for w.progressAt, w.isTakeover = time.Now(), true; ; {
+	w.progressAt = time.Now()
+	w.isTakeover = true
+	for {
 		err := w.runSession(ctx)
 		switch {
 		case ctx.Err() != nil:
@@ -204,14 +222,20 @@ func (w *worker) keepLease(ctx context.Context) error {
 	return nil
 }
 
-// progressed clears the last failure.
-func (w *worker) progressed() {
-	w.progressAt, w.failures, w.deleteLimit = time.Now(), 0, math.MaxInt
+// recordProgress records that a poll and its batch, if any, have succeeded. It resets the backoff and the limit on
+// deletions, and clears the last failure in Status.
+func (w *worker) recordProgress() {
+	w.progressAt = time.Now()
+	w.failures = 0
+	w.deleteLimit = math.MaxInt
 	skipped := w.skipped.err()
 	if skipped != nil {
 		skipped = w.fail(opFindTopic, skipped)
 	}
-	w.update(func() { w.health.err, w.health.skipped = nil, skipped })
+	w.update(func() {
+		w.health.err = nil
+		w.health.skipped = skipped
+	})
 }
 
 // runSession recovers and then sends batches, until something fails. Whatever that is, the session and the
@@ -225,14 +249,16 @@ func (w *worker) runSession(ctx context.Context) error {
 	}
 	defer sender.close()
 	s := &sendingWorker{worker: w, sender: sender, writable: make(map[string]time.Time)}
-	if isReady, err := s.recover(ctx); !isReady {
+	isReady, err := s.recover(ctx)
+	if !isReady {
 		return err
 	}
 	if s.at != w.surveyedAt {
 		w.survey = newSurvey(w.store.table.Dialect)
 	}
 	err = s.relay(ctx)
-	if w.surveyedAt = s.at; err != nil && !sqltext.IsTimeout(err) { // it may be due to a failover, or to another relay
+	w.surveyedAt = s.at
+	if err != nil && !sqltext.IsTimeout(err) { // the error may be due to a failover, or to another relay
 		w.surveyedAt = progress{}
 	}
 	return err

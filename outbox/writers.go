@@ -21,20 +21,22 @@ import (
 //
 // SQLite has one writer at a time, so a visible row is proof enough. MySQL has no proof, and its gaps stay open.
 type writers struct {
-	awaited []string // virtual transaction IDs
-	top     int64    // final once they have ended
-	looks   int      // since top was chosen
-	dueAt   time.Time
+	awaited []string  // the virtual transaction IDs of the lock's holders that have not ended yet
+	top     int64     // the ID that is final once all of those have ended
+	looks   int       // how often pg_locks has shown one of them since top was chosen
+	dueAt   time.Time // the earliest time for the next look at pg_locks; zero before the first
 }
 
-// proveEvery spares the server, which briefly stops its lock manager for each look at pg_locks.
+// proveEvery is the usual time between two looks at pg_locks, for each of which the server briefly stops its lock manager.
 const proveEvery = time.Second
 
 // observe takes the ID of a row that has been visible, and the transactions that held the lock afterward. It
 // returns the ID that has become final, or 0.
 func (w *writers) observe(top int64, open []string) (final int64) {
 	if len(w.awaited) == 0 || len(open) == 0 {
-		w.awaited, w.top, w.looks = slices.Clone(open), top, 0
+		w.awaited = slices.Clone(open)
+		w.top = top
+		w.looks = 0
 	}
 	w.awaited = slices.DeleteFunc(w.awaited, func(id string) bool { return !slices.Contains(open, id) })
 	if len(w.awaited) > 0 {
@@ -49,7 +51,8 @@ func (w *writers) observe(top int64, open []string) (final int64) {
 func (w *writers) prove(ctx context.Context, s *store, top int64) (final int64, _ error) {
 	w.dueAt = time.Now().Add(proveEvery)
 	var open string
-	above, name := s.where(`id`, s.inRange(idRange{top + 1, highestID})), s.table.Expand(`{}`)
+	above := s.where(`id`, s.inRange(idRange{top + 1, highestID}))
+	name := s.table.Expand(`{}`)
 	// There is no result if the proof would not hold. A server that only imitates pg_locks does not list this
 	// statement's own lock. A prepared transaction, which has no pid, may have changed its virtual ID. A
 	// replica does not see the primary's writers. And a sequence with a cache hands out IDs in any order.

@@ -121,7 +121,7 @@ func init() {
 				if err := s.deleteRows(`}),
 
 		// Rule 11: take over only when the heartbeat has stood still for a lease.
-		relayMutant("relay/never-takes-over-an-expired-lease", crash+"after_select", Edit{worker, " || time.Since(seenAt) >= w.cfg.lease", ""}),
+		relayMutant("relay/never-takes-over-an-expired-lease", crash+"after_select", Edit{worker, "|| hasExpired", "|| hasExpired && false"}),
 		relayMutant("relay/takes-over-despite-a-live-heartbeat", "^TestStandbyLeavesAWorkingRelayAlone$",
 			Edit{worker, "if st.lease != seen || seenAt.IsZero() {", "if seen = st.lease; seenAt.IsZero() {"}),
 
@@ -141,7 +141,7 @@ func init() {
 		relayMutant("relay/does-not-isolate-the-bad-row-after-a-rejection", receipt, Edit{rejected, "s.sizer.aborted()", ""}),
 		relayMutant("relay/fails-a-whole-rejected-batch-instead-of-dividing-it", "^TestPoisonRowIsSetAsideAlone$/too_large_for_the_broker",
 			Edit{"internal/txn/writer/skiprejected.go", "b.numRecords > 1", "false"}),
-		relayMutant("relay/commits-without-its-rejected-receipt", receipt, Edit{sender, "stop() //", "defer stop() //"}),
+		relayMutant("relay/commits-without-its-rejected-receipt", receipt, Edit{sender, "stopSifting() //", "defer stopSifting() //"}),
 		relayMutant("relay/sends-a-key-past-its-rejected-row", sifted, Edit{sieve, "next.withoutKey(b.recs[0].r.Key)", "next.withoutKey(nil)"}),
 		relayMutant("relay/sends-a-key-past-its-corrupt-row", sifted, Edit{sender, "holdBack(rows)", ""}),
 		relayMutant("relay/sends-a-key-past-its-set-aside-row", "^TestKeyWaitsForItsFailedRow$/sqlite",
@@ -186,7 +186,7 @@ func init() {
 			Edit{ahead, "a.final != s.floor.final", "false"}),
 		relayMutant("relay/never-uses-the-read-ahead", "^TestNextBatchIsReadDuringTheCommit$", Edit{ahead, "len(earlier) == 0", "len(earlier) < 0"}),
 		relayMutant("relay/read-ahead-leaves-out-rows-added-during-the-commit", "^TestRowsAddedDuringACommitJoinTheBacklogsLastBatch$",
-			Edit{ahead, "; !isEnd {", "; !isEnd || true {"}),
+			Edit{ahead, "if !isEnd {", "if !isEnd || true {"}),
 		relayMutant("relay/reads-ahead-during-a-batch-that-leaves-no-room", noReadAhead+"no_room", Edit{ahead, "|| isLarge", "|| isLarge && false"}),
 		relayMutant("relay/reads-ahead-during-a-small-batch", noReadAhead+"small_batch", Edit{ahead, "if isSmall", "if isSmall && false"}),
 		relayMutant("relay/reads-ahead-without-a-backlog", noReadAhead+"no_backlog", Edit{batch, "if hasMore {", "if len(rows) > 0 {"}),
@@ -195,7 +195,7 @@ func init() {
 		relayMutant("relay/failed-commit-waits-for-the-read-ahead", "^TestFailedCommitDoesNotWaitForTheReadAhead$",
 			Edit{batch, "stopReading()\n\t\tawaitAhead()", "awaitAhead()"}),
 		relayMutant("relay/grows-the-batch-although-the-read-ahead-timed-out", "^TestTimeoutOfTheReadAheadShrinksTheBatch$",
-			Edit{batch, "s.sizer.timely < limit", "limit < 0"}),
+			Edit{ahead, "s.sizer.timely < timelyBefore", "timelyBefore < 0"}),
 
 		// Growth during a backlog.
 		relayMutant("relay/never-grows-a-batch", "^TestBatchesGrowDuringABacklog$", Edit{growth, "return max(g.usual, rows)", "return g.usual"}),
@@ -206,7 +206,7 @@ func init() {
 		relayMutant("relay/grows-slow-batches", "^TestBatchGrowsAsFarAsTimeAndBytesAllow$",
 			Edit{growth, "max(took, time.Millisecond)", "time.Millisecond"}).in("outbox"),
 		relayMutant("relay/outgrows-the-read-ahead", "^TestGrowthCostsNoRowSizeItsReadAhead$",
-			Edit{growth, "; isUsuallyReadAhead {", "; isUsuallyReadAhead && false {"}).in("outbox"),
+			Edit{growth, "if isUsuallyReadAhead {", "if isUsuallyReadAhead && false {"}).in("outbox"),
 		relayMutant("relay/grows-again-after-a-failed-batch", "^TestBatchesDoNotGrowAgainAfterTheirReceiptWasTooLarge$",
 			Edit{batch, "s.sizer.growth.failed(len(rows))", ""}),
 		relayMutant("relay/grows-again-after-a-failed-query", "^TestBatchesDoNotGrowAgainAfterTheirQueryTimedOut$",
