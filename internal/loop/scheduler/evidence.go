@@ -60,7 +60,7 @@ type history struct {
 	failedFor time.Duration // decides when to probe; unlike clock, it includes waits beside a free call
 
 	inherited     time.Duration // how much of its key's clock the record inherits: see [deadKeys]
-	clockStarted  bool          // another record has succeeded since its first failure
+	clockStarted  bool          // it has failed after another's success, with no outage possible; a restart clears this
 	clock         time.Duration // the time of its calls and own backoffs since then, while no outage was possible
 	clockWithLine time.Duration // clock, plus its waits behind other retries
 	line          lineWait      // its wait since the last failure alone

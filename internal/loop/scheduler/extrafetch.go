@@ -19,7 +19,7 @@ func (f *extraFetch[R]) begin(p *partition[R]) { f.from = p }
 func (f *extraFetch[R]) end() { f.from = nil }
 
 // requestExtraFetch has the next fetches include p, at full size, until one brings records. It does nothing and reports
-// false if records near the delivery limit have arrived, or if the last extra fetch is still pending.
+// false if the last fetched records were near the delivery limit, or if the last extra fetch is still pending.
 func (s *Scheduler[R]) requestExtraFetch(p *partition[R]) bool {
 	if !s.deliveries.sawEarly || s.extraFetch.isPending() {
 		return false

@@ -31,7 +31,8 @@ func (r *repeats[R]) forgetFailure() { r.hasLastFailed = false }
 
 func (r *repeats[R]) reset() { *r = repeats[R]{} }
 
-// recheckIfFailed makes a recheck due if an ordinary call has just succeeded, and the last repeated call has failed.
+// recheckIfFailed makes a recheck due if the last repeated call has failed, and none has succeeded during the search. Call it
+// when an ordinary call has succeeded.
 //
 // Suppose that a repeated call has failed in an outage, and a new record is the first to succeed. The outage would count
 // against the failing records. Restarting their clocks here would never let a quiet sink with a primary key discard a
