@@ -37,8 +37,9 @@ func newLockLimits(ctx context.Context) (context.Context, *lockLimits) {
 	return txCtx, &lockLimits{cancel: cancel, unwatch: context.AfterFunc(ctx, cancel)}
 }
 
-// limitLockWaits lowers the connection's lock timeouts to at most d, in whole seconds. When ctx is done, they are
-// restored before the transaction's context is canceled.
+// limitLockWaits lowers the connection's lock timeouts to d, rounded down to whole seconds. MySQL, unlike MariaDB,
+// allows no less than one second. When ctx is done, the timeouts are restored, and the transaction's context is
+// canceled after that, or after one second at the latest.
 func (l *lockLimits) limitLockWaits(ctx context.Context, tx outbox.Tx, d time.Duration) error {
 	wasWatching := l.unwatch()
 	if !wasWatching {

@@ -37,7 +37,7 @@ type selection struct {
 	hasFailed bool // the selection has stopped before a failed row
 }
 
-// fewRows is the number of rows from which a batch counts as large.
+// fewRows is the number of rows below which a batch counts as small. A selection that exceeds it suggests a backlog.
 const fewRows = 256
 
 var errStateChanged = errors.New("the state is not what this relay has left: it was restored, failed over or reset, or another relay is working")

@@ -8,7 +8,7 @@ type sizer struct {
 
 	// The lowest of the next four limits decides how many rows a batch may have.
 	fitting  int // how many rows of the recent size fit into maxBytes
-	timely   int // halved by a timeout, as under a quota, and raised again by fast batches
+	timely   int // half the rows of a query or batch that timed out or whose receipt was rejected; fast batches raise it again
 	siftable int // lowered by rejected rows, and raised again by every batch that is sent
 	growth   growth
 

@@ -172,6 +172,7 @@ type leaderCheck struct {
 	// the offsets has failed.
 	surveys map[int32]survey
 	// err is the error of the request for the offsets if surveys is nil, and otherwise that of listing the producers.
+	// It is nil if the ACLs deny that listing.
 	err error
 }
 

@@ -44,7 +44,9 @@ import (
 //	any                    touched   Admit lets the open transaction write there
 //	touched                removed   that write is accepted
 //	touched                new       the transaction ends without an accepted write, and queues in the same entry
-//	any                    removed   Handle.Confirm confirms the marker; or the session is gone and keepFor has passed
+//	touched                as before the write had no effect, or its session was replaced
+//	(see confirmable)      removed   Handle.Confirm confirms the marker
+//	any                    removed   the session is gone and keepFor has passed
 //
 // There are two qualifications. An entry that is suspect only because of a disruption, or because it isUntimed, still
 // counts as new for the watcher until it is half a round old; Begin and Admit check it immediately. And an entry that is
