@@ -37,9 +37,14 @@ type Session struct {
 	hasStateHook bool              // the netclient has a HookStateChange or a HookSessionChange
 	ofCommitter  bool              // the session is private to a Committer, so Close never runs concurrently with another call
 	surveyed     bool              // Committer.survey has shown that the start time alone identifies the resumed transaction
-	id           string            // the transactional ID
-	cfg          config
-	kind         statemachine.Kind // only Resumed and TwoPhase are set; kindLocked adds the facts that change
+
+	// hasAppParticipant is true once the application has called Enlist, in any transaction. It shares a word with the
+	// fields above, which keeps an idle session in a smaller size class.
+	hasAppParticipant atomic.Bool
+
+	id   string // the transactional ID
+	cfg  config
+	kind statemachine.Kind // only Resumed and TwoPhase are set; kindLocked adds the facts that change
 
 	slot       slot         // held by the running state-changing call
 	callCancel atomic.Value // the context.CancelCauseFunc of that call; see callContext
@@ -50,11 +55,10 @@ type Session struct {
 
 	work sync.WaitGroup // counts the session's goroutines, for which Close waits
 
-	ledger            markerrepair.Handle // tracks the markers that the ID expects, since Kafka may lose them
-	attached          attachments
-	hasAppParticipant atomic.Bool // the application has called Enlist, in any transaction
-	requests          *requests   // the calls of Pool.Do that use the session; nil unless it is a pool's
-	aborts            *abortLog   // the times of recent aborts, for skippedpolls.go; a pool's sessions share one log
+	ledger   markerrepair.Handle // tracks the markers that the ID expects, since Kafka may lose them
+	attached attachments
+	requests *requests // the calls of Pool.Do that use the session; nil unless it is a pool's
+	aborts   *abortLog // the times of recent aborts, for skippedpolls.go; a pool's sessions share one log
 
 	// mu guards the fields below. It is never held during a request or a call into the
 	// application.
