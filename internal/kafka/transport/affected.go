@@ -45,15 +45,18 @@ type releases struct {
 
 // release is what is known about one broker.
 type release struct {
-	responded   bool
-	isGone      bool   // it has never responded, and the cluster no longer lists it
-	disruptions uint64 // the client's count at its last response; it may have been upgraded since
+	responded bool // the broker has responded to ApiVersions at least once
+	isGone    bool // the broker has never responded, and the cluster no longer lists it
+	// disruptions is the client's count of disruptions at the broker's last response. If the count has
+	// changed since, the broker may have been upgraded.
+	disruptions uint64
 
-	queried time.Time
-	failed  bool          // the last query
-	pending chan struct{} // closed when that has returned
+	queried time.Time     // when the last query began
+	failed  bool          // the last query has failed, and the broker has not responded since
+	pending chan struct{} // closed when the running query returns; nil if there is none
 }
 
+// update calls change on the entry of a broker, with the mutex held.
 func (rs *releases) update(node int32, change func(*release)) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
@@ -74,7 +77,11 @@ func (c *Client) noteRelease(node int32, resp *kmsg.ApiVersionsResponse) {
 		}
 	}
 	if node >= 0 {
-		rs.update(node, func(r *release) { r.responded, r.failed, r.disruptions = true, false, c.Disruptions() })
+		rs.update(node, func(r *release) {
+			r.responded = true
+			r.failed = false
+			r.disruptions = c.Disruptions()
+		})
 	}
 }
 
@@ -109,10 +116,14 @@ func (c *Client) MayLoseMarkers(ctx context.Context, id string) bool {
 	var awaited []chan struct{}
 	for _, node := range nodes {
 		rs.update(node, func(r *release) {
-			if node == coordinator || !r.failed || time.Since(r.queried) >= releaseRetry {
+			isCoordinator := node == coordinator
+			isBackingOff := r.failed && time.Since(r.queried) < releaseRetry
+			if isCoordinator || !isBackingOff {
 				c.queryRelease(node, r)
 			}
-			if r.pending != nil && time.Since(r.queried) < releaseWait && (node == coordinator || !r.responded && !r.failed) {
+			hasRecentQuery := r.pending != nil && time.Since(r.queried) < releaseWait
+			isFirstQuery := !r.responded && !r.failed
+			if hasRecentQuery && (isCoordinator || isFirstQuery) {
 				awaited = append(awaited, r.pending)
 			}
 		})
@@ -125,28 +136,40 @@ func (c *Client) MayLoseMarkers(ctx context.Context, id string) bool {
 	}
 	unknown := len(nodes) == 0
 	for _, node := range nodes {
-		rs.update(node, func(r *release) { unknown = unknown || !r.responded && !r.isGone })
+		rs.update(node, func(r *release) {
+			if !r.responded && !r.isGone {
+				unknown = true
+			}
+		})
 	}
 	return unknown || rs.affected.Load()
 }
 
 // queryRelease starts a query if r is outdated. The mutex of releases is held.
 func (c *Client) queryRelease(node int32, r *release) {
-	if r.pending != nil || r.responded && r.disruptions == c.Disruptions() {
+	isCurrent := r.responded && r.disruptions == c.Disruptions()
+	if r.pending != nil || isCurrent {
 		return
 	}
-	done, responded := make(chan struct{}), r.responded
+	done := make(chan struct{})
+	responded := r.responded
 	running := c.spawn(func() {
 		_, err := c.NodeVersions(c.ctx, node, true)
 		isGone := err != nil && !responded && c.isUnlisted(node)
-		c.topics.outages.releases.update(node, func(r *release) { r.pending, r.failed, r.isGone = nil, err != nil, isGone })
+		c.topics.outages.releases.update(node, func(r *release) {
+			r.pending = nil
+			r.failed = err != nil
+			r.isGone = isGone
+		})
 		close(done)
 	})
 	if running {
-		r.pending, r.queried = done, time.Now()
+		r.pending = done
+		r.queried = time.Now()
 	}
 }
 
+// isUnlisted reports whether the cluster's metadata omits node. It returns false if the lookup fails.
 func (c *Client) isUnlisted(node int32) bool {
 	ctx, cancel := context.WithTimeout(c.ctx, releaseRetry)
 	defer cancel()

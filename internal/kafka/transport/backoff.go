@@ -42,7 +42,10 @@ const (
 // persistentError returns nil while a retry may help. Once UNKNOWN_SERVER_ERROR has
 // persisted, it returns err annotated with the count and duration.
 func (s *streak) persistentError(err error) error {
-	if s.code != codeUnknownServerError || codeOf(err) != s.code || s.n < persistentTries || time.Since(s.began) < persistentTime {
+	if s.code != codeUnknownServerError || codeOf(err) != s.code {
+		return nil
+	}
+	if s.n < persistentTries || time.Since(s.began) < persistentTime {
 		return nil
 	}
 	return fmt.Errorf("the broker returned the same error %d times in %v: %w", s.n, time.Since(s.began).Round(time.Second), err)

@@ -116,7 +116,8 @@ func New(o Options) (*Client, error) {
 		Ahead:       func() time.Duration { return 0 },
 	}
 	c.coordinators = coordinators{newCoordinatorCache(c, coordinatorTxn), newCoordinatorCache(c, coordinatorGroup)}
-	c.versions.c, c.versions.nodes = c, make(map[int32]*nodeEntry)
+	c.versions.c = c
+	c.versions.nodes = make(map[int32]*nodeEntry)
 	c.topics.c = c
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 

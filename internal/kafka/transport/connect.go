@@ -33,7 +33,8 @@ func (l *Lane) Connect(id string) {
 			return
 		}
 		lc.discover(c.ctx, cl)
-		switch node, ok := c.coordinators.txn.await(id); {
+		node, ok := c.coordinators.txn.await(id)
+		switch {
 		case !ok || !lc.discovered.Load():
 		case l.pool != nil:
 			l.pool.connect(node)

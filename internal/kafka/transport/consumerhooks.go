@@ -80,7 +80,8 @@ func (a *announcer) OnClientClosed(*kgo.Client) {
 	if known == nil { // a callback has closed the client too
 		return
 	}
-	if known.open--; known.open > 0 {
+	known.open--
+	if known.open > 0 {
 		return
 	}
 	delete(a.all.byHook, a.key)

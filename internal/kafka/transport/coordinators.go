@@ -40,8 +40,8 @@ type coordinatorCache struct {
 	known   map[string]cachedCoordinator
 	failed  map[string]error          // why the last lookup failed
 	pending map[string]*pendingLookup // queued, or in a request
-	queue   []string
-	sending bool // sendQueued is running
+	queue   []string                  // IDs that wait for the next request
+	sending bool                      // sendQueued is running
 }
 
 // subject returns the log key for this cache's IDs.
@@ -52,6 +52,7 @@ func (cc *coordinatorCache) subject() string {
 	return "transactional_id"
 }
 
+// cachedCoordinator is the result of an ID's last successful lookup.
 type cachedCoordinator struct {
 	node     int32
 	stale    bool // needs a new lookup; node is only used to detect a move
@@ -121,12 +122,14 @@ func (cc *coordinatorCache) findAll(ctx context.Context, ids []string) (map[stri
 			case <-cc.c.Done():
 				return found, kgo.ErrClientClosed
 			}
-			le := (*lookupError)(nil)
+			var le *lookupError
 			switch {
 			case l.err == nil:
 				found[id] = l.node
 			case errors.As(l.err, &le) && le.class.Retries():
-				again, last, sent = append(again, id), l.err, sent || le.sent
+				again = append(again, id)
+				last = l.err
+				sent = sent || le.sent
 			default:
 				rejected = append(rejected, l.err)
 			}
@@ -209,7 +212,8 @@ func (cc *coordinatorCache) finish(id string, node int32, err error) {
 		cc.c.reportMove(id, from, node)
 	}
 	if l != nil {
-		l.node, l.err = node, err
+		l.node = node
+		l.err = err
 		close(l.done)
 	}
 }
@@ -217,7 +221,8 @@ func (cc *coordinatorCache) finish(id string, node int32, err error) {
 // storeLocked caches the coordinator of an ID, and reports whether it has moved from another node.
 func (cc *coordinatorCache) storeLocked(id string, node int32) (from int32, moved bool) {
 	was, known := cc.known[id]
-	switch moved = known && was.node != node; {
+	moved = known && was.node != node
+	switch {
 	case moved && was.timedOut:
 		cc.forgetAllLocked(was.node)
 	case !known && len(cc.known) >= maxKnown:
@@ -243,7 +248,8 @@ func (cc *coordinatorCache) forget(id string, node int32) {
 // doubtAfterTimeout looks up the coordinator of t again if a request to it, node, has timed out. Otherwise
 // callers whose deadline comes before the read timeout would never leave a frozen coordinator.
 func (c *Client) doubtAfterTimeout(ctx context.Context, t Target, node int32, err error) {
-	if !errors.Is(ctx.Err(), context.DeadlineExceeded) && !errors.Is(err, os.ErrDeadlineExceeded) {
+	timedOut := errors.Is(ctx.Err(), context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
+	if !timedOut {
 		return
 	}
 	switch t.kind {

@@ -38,7 +38,8 @@ type dialLogger struct {
 
 func (l *dialLogger) Log(level kgo.LogLevel, msg string, keyvals ...any) {
 	if level == kgo.LogLevelWarn && strings.HasPrefix(msg, dialWarning) && l.isRepeat(keyvals) {
-		if level = kgo.LogLevelDebug; l.Level() < level {
+		level = kgo.LogLevelDebug
+		if l.Level() < level {
 			return
 		}
 	}

@@ -39,7 +39,8 @@ func newDrafts(user map[string]wire.Proof) (drafts, error) {
 			if other, taken := d.tableKeys[key]; taken {
 				return drafts{}, fmt.Errorf("draft of %s: key %d is assigned to both %s and %s", name, key, KeyName(other), request)
 			}
-			d.keys[request], d.tableKeys[key] = key, defaultProofs[name].Keys[request]
+			d.keys[request] = key
+			d.tableKeys[key] = defaultProofs[name].Keys[request]
 		}
 	}
 	return d, nil

@@ -54,7 +54,8 @@ func (c *Client) sendToEach(ctx context.Context, nodes []int32, call Call) (resp
 			failed = res
 			continue
 		}
-		if responses = append(responses, res.Resp); len(responses) == 1 {
+		responses = append(responses, res.Resp)
+		if len(responses) == 1 {
 			stragglers.Reset(stragglerTimeout)
 		}
 	}

@@ -111,7 +111,9 @@ func fetchCall(leader int32, from Position, opts fetchOpts) Call {
 		Target: Node(leader),
 		New: func() kmsg.Request {
 			req := request.Fetch(from.Topic, from.TopicID, from.Partition, from.Offset, opts.maxBytes)
-			req.MaxWaitMillis, req.MinBytes, req.IsolationLevel = int32(opts.wait/time.Millisecond), 1, opts.isolationLevel
+			req.MaxWaitMillis = int32(opts.wait / time.Millisecond)
+			req.MinBytes = 1
+			req.IsolationLevel = opts.isolationLevel
 			if opts.isolationLevel == request.ReadCommitted {
 				// The partition's limit is enough. At the response's, kfake omits the aborted transactions.
 				req.MaxBytes = math.MaxInt32

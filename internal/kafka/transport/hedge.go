@@ -62,12 +62,14 @@ func hedged[R any](ctx context.Context, c *Client, brokers int, send func(ctx co
 			results <- result{resp, err}
 		})
 		if running {
-			started, inFlight = started+1, inFlight+1
+			started++
+			inFlight++
 		}
 	}
-	// Not through a timer of 0: if several of those are selected at once, Go 1.26's race detector can
-	// crash inside testing/synctest.
-	if start(); inFlight == 0 {
+	// The first call starts directly, not through a timer of 0. If several such timers are selected
+	// concurrently, Go 1.26's race detector can crash inside testing/synctest.
+	start()
+	if inFlight == 0 {
 		return *new(R), kgo.ErrClientClosed
 	}
 	for {
@@ -78,7 +80,8 @@ func hedged[R any](ctx context.Context, c *Client, brokers int, send func(ctx co
 				next.Reset(hedgeDelay)
 			}
 		case a := <-results:
-			if inFlight--; a.err == nil || inFlight == 0 {
+			inFlight--
+			if a.err == nil || inFlight == 0 {
 				return a.resp, a.err
 			}
 		}

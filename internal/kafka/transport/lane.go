@@ -37,9 +37,11 @@ func (l *Lane) acquire(ctx context.Context, node int32) (*lazyClient, lease, err
 	return l.pool.acquire(ctx, route{l.sender, node}, l.limit)
 }
 
-// release follows each acquire. A pool itself notes the connections that it fails to open.
+// release ends the lease that acquire returned. On a lane without a pool, it also reports a connection
+// that could not be opened. A pool reports those itself.
 func (l *Lane) release(held lease, how ending) {
-	if held.release(how); how == refused && l.pool == nil {
+	held.release(how)
+	if how == refused && l.pool == nil {
 		l.c.noteRefusal(held.route.node)
 	}
 }

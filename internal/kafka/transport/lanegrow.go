@@ -40,31 +40,40 @@ func (to *brokerConns) grow(r route, limit int, ahead []*waiter) (wait bool) {
 	if slices.ContainsFunc(ahead, func(w *waiter) bool { return w.route == r }) {
 		return true // they will share a connection
 	}
-	opening, overdue := to.count(connOpening), to.count(connOverdue)
-	if opening+overdue == 0 && !to.isUsable() {
+	opening := to.count(connOpening)
+	overdue := to.count(connOverdue)
+	ready := to.count(connReady)
+	attempts := opening + overdue
+	if attempts == 0 && !to.isUsable() {
 		to.growAfter = time.Time{}
 	}
-	ready := to.count(connReady)
+	maxAttempts := min(max(ready, firstLanes), maxOpening) // the number of connections at most doubles
 	switch {
-	case opening+overdue > len(ahead): // one is being opened for it
-	case opening+overdue >= min(max(ready, firstLanes), maxOpening): // their number at most doubles
-	case overdue > 0 && to.isUsable(): // the next would only hang behind that one
-	case opening > 0 && to.lastFailed && to.works(): // one attempt shows whether the broker still rejects them
+	case attempts > len(ahead): // a connection is being opened for this request
+	case attempts >= maxAttempts:
+	case overdue > 0 && to.isUsable(): // the next attempt would only hang behind the overdue one
+	case opening > 0 && to.lastFailed && to.works(): // one attempt shows whether the broker still rejects connections
 	case time.Now().Before(to.growAfter):
-	case to.startOpening(limit):
-		opening++
+	default:
+		if to.startOpening(limit) {
+			opening++
+		}
 	}
-	// Without the last condition, the first connection to open would get all requests of a burst.
-	return len(ahead) < opening || opening > 0 && ready < firstLanes
+	isOpeningForRequest := len(ahead) < opening
+	// Without this reason to wait, the first connection to open would get all requests of a burst.
+	isWarmingUp := opening > 0 && ready < firstLanes
+	return isOpeningForRequest || isWarmingUp
 }
 
+// isUsable reports whether some connection to the broker is ready or in doubt.
 func (to *brokerConns) isUsable() bool { return slices.ContainsFunc(to.conns, (*conn).isUsable) }
 
 // connect opens a connection to node in the background, unless there is one.
 func (p *lanePool) connect(node int32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if to := p.broker(node); to.count(connClosed) == len(to.conns) {
+	to := p.broker(node)
+	if to.count(connClosed) == len(to.conns) {
 		to.startOpening(1)
 	}
 }
@@ -72,8 +81,9 @@ func (p *lanePool) connect(node int32) {
 // startOpening opens the first closed connection below limit, and reports whether there was one.
 func (to *brokerConns) startOpening(limit int) bool {
 	for i := range limit {
+		c := to.add(i)
 		// A request that is still on its way to kgo would end up behind the dial.
-		if c := to.add(i); c.state == connClosed && c.inFlight == 0 {
+		if c.state == connClosed && c.inFlight == 0 {
 			lane := to.pool.open(i, to.node)
 			a := &connAttempt{conn: c, lazy: lane.lazy, isExtra: to.isUsable()}
 			if !to.pool.c.spawn(a.run) {
@@ -94,10 +104,11 @@ type connAttempt struct {
 	isExtra bool // the broker had a usable connection when the attempt began
 
 	// The pool's mu guards the following fields.
-	addr   string // that kgo has dialed, if any
-	isOver bool
+	addr   string // address that kgo has dialed, if any
+	isOver bool   // finish has recorded the result
 }
 
+// run makes the attempt, and reacts to the likely cause of a failure.
 func (a *connAttempt) run() {
 	to := a.conn.to
 	patience := time.AfterFunc(connectPatience, a.markOverdue)
@@ -112,6 +123,7 @@ func (a *connAttempt) run() {
 	}
 }
 
+// open connects the lane to the broker, after discovering the cluster's brokers if necessary.
 func (a *connAttempt) open() error {
 	to := a.conn.to
 	c := to.pool.c
@@ -135,6 +147,7 @@ func (a *connAttempt) CheckDial(addr string, _ bool) error {
 	return nil
 }
 
+// markOverdue lets the waiters queue on other connections if the attempt is still running.
 func (a *connAttempt) markOverdue() {
 	to := a.conn.to
 	to.pool.mu.Lock()
@@ -149,38 +162,44 @@ func (a *connAttempt) markOverdue() {
 type failureCause uint8
 
 const (
-	causeOther      failureCause = iota // or it did not fail
-	causeLimit                          // if the broker has connections that work
+	causeOther      failureCause = iota // any other cause, or the attempt did not fail
+	causeLimit                          // the broker limits connections, provided that others to it work
 	causeOldAddress                     // the broker has moved, and this lane does not know
 )
 
 // finish records the attempt's result, and passes it on to the waiters.
 func (a *connAttempt) finish(err error) failureCause {
-	c, to := a.conn, a.conn.to
+	c := a.conn
+	to := c.to
 	p := to.pool
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	defer to.serve()
-	a.isOver, to.lastFailed = true, err != nil
+	a.isOver = true
+	to.lastFailed = err != nil
 	p.lanes[c.lane].inFlight--
 	p.lanes[c.lane].lastUsed = time.Now()
 	if err == nil {
 		if !to.works() {
 			to.growAfter = time.Time{} // the earlier failures were an outage
 		}
-		if c.state = connReady; a.addr != "" {
+		c.state = connReady
+		if a.addr != "" {
 			to.addr = a.addr
 		}
 		return causeOther
 	}
 
 	c.state = connClosed
-	cause, pause := causeOther, connectPatience
+	cause := causeOther
+	pause := connectPatience
+	dialedOtherAddress := a.addr != "" && a.addr != to.addr
 	switch {
-	case to.works() && a.addr != "" && a.addr != to.addr:
+	case to.works() && dialedOtherAddress:
 		cause = causeOldAddress
 	case endingOf(err, false, p.c.ctx.Err() != nil) == refused:
-		if cause = causeLimit; to.works() {
+		cause = causeLimit
+		if to.works() {
 			pause = growthPause
 		}
 	}
@@ -188,7 +207,9 @@ func (a *connAttempt) finish(err error) failureCause {
 
 	// A handshake error is not retried. Some brokers reject SASL to limit the rate of connections, so
 	// it only counts once the other attempts have failed too.
-	if !to.isUsable() && to.count(connOpening) == 0 && (to.count(connOverdue) == 0 || !IsHandshakeError(err)) {
+	awaitsOverdue := to.count(connOverdue) > 0 && IsHandshakeError(err)
+	mayStillConnect := to.count(connOpening) > 0 || awaitsOverdue
+	if !to.isUsable() && !mayStillConnect {
 		for _, w := range to.waiters {
 			w.got <- grant{lazy: a.lazy, err: err}
 		}

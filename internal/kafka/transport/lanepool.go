@@ -19,9 +19,10 @@ import (
 const (
 	// MaxLanes is how many lanes of one kind a client opens unless their number is set.
 	MaxLanes = 64
-	// firstLanes are never closed.
+	// firstLanes is how many of a pool's lanes, counted from the first, are never closed.
 	firstLanes = 4
-	// growthPause follows a connection that a responsive broker has rejected or left hanging.
+	// growthPause is how long a pool stops growing after a responsive broker has rejected a connection
+	// or left it hanging.
 	growthPause = 30 * time.Second
 	// laneIdle is how long a lane stays open without a request.
 	laneIdle = 30 * time.Second
@@ -40,53 +41,61 @@ const (
 // The requests of one sender to one broker must arrive in order. They share a lane while any of them
 // is in flight.
 type lanePool struct {
-	c      *Client
-	key    kmsg.Key                 // of a request for which kgo uses the same connection as for the pool's
-	opener func(*connAttempt) error // tests replace it
+	c *Client
+	// key is that of a request for which kgo uses the same connection as for the pool's requests.
+	key kmsg.Key
+	// opener opens a connection. Tests replace it.
+	opener func(*connAttempt) error
 
-	mu        sync.Mutex // guards what follows, and the values that it points to
-	lanes     []pooledLane
-	brokers   map[int32]*brokerConns
-	bindings  map[route]binding
-	shrinker  *time.Timer // nil while only the first lanes are open
-	limit     int         // of lanes, for growthPause after limitedAt
+	mu       sync.Mutex // guards what follows, and the values that it points to
+	lanes    []pooledLane
+	brokers  map[int32]*brokerConns
+	bindings map[route]binding
+	// shrinker periodically closes idle lanes. It is nil while no lane beyond firstLanes is open.
+	shrinker *time.Timer
+	// limit, if not 0, replaces MaxLanes until growthPause has passed since limitedAt: see halve.
+	limit     int
 	limitedAt time.Time
 }
 
+// pooledLane is one lane of a lanePool.
 type pooledLane struct {
-	lazy      *lazyClient // nil: closed
-	inFlight  int         // requests and connection attempts
-	lastUsed  time.Time
-	keepUntil time.Time // for the order of an abandoned request
+	lazy     *lazyClient // nil while the lane is closed
+	inFlight int         // number of requests and connection attempts, to all brokers
+	lastUsed time.Time
+	// keepUntil keeps the lane open after a request was abandoned on it, so that the sender's next
+	// request can follow on the same connection.
+	keepUntil time.Time
 }
 
-// brokerConns are the connections to one broker, by lane.
+// brokerConns holds a pool's connections to one broker, and the requests that wait for one.
 type brokerConns struct {
 	pool       *lanePool
 	node       int32
-	addr       string // of the last connection that was opened
-	conns      []*conn
+	addr       string    // address of the last connection that was opened
+	conns      []*conn   // indexed by lane
 	waiters    []*waiter // oldest first
-	growAfter  time.Time
-	lastFailed bool // the last attempt to open a connection has failed
+	growAfter  time.Time // end of the pause that follows a failed attempt to open a connection
+	lastFailed bool      // the last attempt to open a connection has failed
 }
 
 // conn is the connection of one lane to one broker.
 type conn struct {
-	to        *brokerConns
-	lane      int
-	state     connState
-	inFlight  int
-	leases    uint64  // counts requests
-	abandoned []route // whose callers stopped waiting for a request that may still arrive
+	to       *brokerConns
+	lane     int // index in the pool's lanes
+	state    connState
+	inFlight int    // number of leases that have not been released
+	leases   uint64 // number of leases ever granted
+	// abandoned lists the routes whose callers stopped waiting for a request that may still arrive.
+	abandoned []route
 }
 
 type connState uint8
 
 const (
 	connClosed  connState = iota
-	connOpening           // for less than connectPatience
-	connOverdue           // still opening
+	connOpening           // has been opening for less than connectPatience
+	connOverdue           // is still opening after connectPatience
 	connInDoubt           // was ready when another connection to the broker broke
 	connReady
 )
@@ -97,10 +106,11 @@ func (c *conn) isUsable() bool { return c.state == connReady || c.state == connI
 // waiter is a request that has no connection yet.
 type waiter struct {
 	route route
-	limit int
-	got   chan grant // buffered
+	limit int        // number of lanes on which connections may be opened for the request
+	got   chan grant // buffered, so that the pool can send with its mutex held
 }
 
+// grant is what a request gets from the pool: a lane with a lease, or with a connection error.
 type grant struct {
 	lazy  *lazyClient
 	lease lease
@@ -114,6 +124,7 @@ type sender struct {
 	serial uint32
 }
 
+// route identifies the requests of one sender to one broker.
 type route struct {
 	sender
 	node int32
@@ -132,7 +143,7 @@ type binding struct {
 type lease struct {
 	conn   *conn
 	route  route
-	number uint64
+	number uint64 // position among the leases of conn, starting at 1
 }
 
 // ending is what became of a leased request.
@@ -147,6 +158,8 @@ const (
 	broken
 )
 
+// endingOf classifies the result of a request. written says whether the request was sent, and
+// canceled whether its caller has stopped waiting.
 func endingOf(err error, written, canceled bool) ending {
 	switch {
 	case err == nil:
@@ -183,7 +196,7 @@ func (p *lanePool) acquire(ctx context.Context, r route, limit int) (*lazyClient
 		g := p.take(c, r)
 		return g.lazy, g.lease, nil
 	}
-	w := &waiter{r, limit, make(chan grant, 1)}
+	w := &waiter{route: r, limit: limit, got: make(chan grant, 1)}
 	to.waiters = append(to.waiters, w)
 	p.mu.Unlock()
 
@@ -201,6 +214,7 @@ func (p *lanePool) acquire(ctx context.Context, r route, limit int) (*lazyClient
 	p.mu.Lock()
 	to.waiters = slices.DeleteFunc(to.waiters, func(other *waiter) bool { return other == w })
 	p.mu.Unlock()
+	// The pool may have granted a lease before the waiter was removed.
 	select {
 	case g := <-w.got:
 		g.lease.release(withdrawn)
@@ -209,6 +223,7 @@ func (p *lanePool) acquire(ctx context.Context, r route, limit int) (*lazyClient
 	return p.first(), lease{}, err
 }
 
+// broker returns the pool's connections to node, and creates the entry if necessary.
 func (p *lanePool) broker(node int32) *brokerConns {
 	to := p.brokers[node]
 	if to == nil {
@@ -238,6 +253,7 @@ func (p *lanePool) first() *lazyClient {
 	return p.open(0, anyNode).lazy
 }
 
+// allowed returns how many lanes the pool may use now. It clears a limit that has expired.
 func (p *lanePool) allowed() int {
 	if p.limit > 0 && time.Since(p.limitedAt) >= growthPause {
 		p.limit = 0
@@ -259,8 +275,11 @@ func (to *brokerConns) choose(r route, limit int, ahead []*waiter) *conn {
 	}
 	limit = min(limit, p.allowed())
 	best := to.shortest(limit, (*conn).isReady)
-	if best != nil && (best.inFlight == 0 || len(ahead) == 0 && to.areReady(limit)) {
+	if best != nil && best.inFlight == 0 {
 		return best
+	}
+	if best != nil && len(ahead) == 0 && to.areReady(limit) {
+		return best // it is busy, but there is no other connection to wait for
 	}
 	usable := to.shortest(limit, (*conn).isUsable)
 	if best != nil && usable.inFlight == 0 {
@@ -293,7 +312,8 @@ func (to *brokerConns) shortest(limit int, eligible func(*conn) bool) (best *con
 
 // serve gives connections to the waiters that need not wait any longer.
 func (to *brokerConns) serve() {
-	all, still := to.waiters, to.waiters[:0]
+	all := to.waiters
+	still := all[:0] // the waiters that must keep waiting
 	for _, w := range all {
 		if c := to.choose(w.route, w.limit, still); c != nil {
 			w.got <- to.pool.take(c, w.route)
@@ -318,6 +338,7 @@ func (to *brokerConns) offer(c *conn) {
 	}
 }
 
+// count returns the number of connections in the given state.
 func (to *brokerConns) count(state connState) (n int) {
 	for _, c := range to.conns {
 		if c.state == state {
@@ -327,6 +348,7 @@ func (to *brokerConns) count(state connState) (n int) {
 	return n
 }
 
+// conn returns the connection of a lane, or nil if it has no entry. The receiver may be nil.
 func (to *brokerConns) conn(lane int) *conn {
 	if to != nil && lane < len(to.conns) {
 		return to.conns[lane]
@@ -334,6 +356,7 @@ func (to *brokerConns) conn(lane int) *conn {
 	return nil
 }
 
+// add returns the connection of a lane, and creates closed entries up to that lane if necessary.
 func (to *brokerConns) add(lane int) *conn {
 	for len(to.conns) <= lane {
 		to.conns = append(to.conns, &conn{to: to, lane: len(to.conns)})
@@ -363,6 +386,8 @@ func (p *lanePool) open(i int, node int32) *pooledLane {
 	return lane
 }
 
+// release ends the lease, updates the connection's state according to how the request ended, and
+// serves the requests that wait for the broker.
 func (l lease) release(how ending) {
 	c := l.conn
 	if c == nil {
@@ -383,8 +408,10 @@ func (l lease) release(how ending) {
 	p.rebind(l.route, b)
 	lane := &p.lanes[c.lane]
 	lane.inFlight--
-	if lane.lastUsed = time.Now(); how == abandoned {
-		lane.keepUntil = lane.lastUsed.Add(laneIdle + p.c.requestTimeout) // closing would not keep the broker from reading it
+	lane.lastUsed = time.Now()
+	if how == abandoned {
+		// Closing the lane would not keep the broker from reading the request.
+		lane.keepUntil = lane.lastUsed.Add(laneIdle + p.c.requestTimeout)
 	}
 	if how != abandoned && how != withdrawn {
 		p.unbindAbandoned(c, l.number)
@@ -396,6 +423,7 @@ func (l lease) release(how ending) {
 	}
 }
 
+// rebind stores a route's binding, or deletes it if no request of the route is in flight or abandoned.
 func (p *lanePool) rebind(r route, b binding) {
 	if b.inFlight == 0 && b.abandoned == 0 {
 		delete(p.bindings, r)
@@ -417,10 +445,13 @@ func (p *lanePool) unbindAbandoned(c *conn, before uint64) {
 	})
 }
 
+// works reports whether some connection to the broker is ready. The receiver may be nil.
 func (to *brokerConns) works() bool {
 	return to != nil && slices.ContainsFunc(to.conns, (*conn).isReady)
 }
 
+// learn updates the state of c after a request has ended on it. A response makes c ready, and any
+// other ending marks it as closed.
 func (to *brokerConns) learn(c *conn, how ending) {
 	if how == responded {
 		c.state = connReady

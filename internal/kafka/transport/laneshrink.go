@@ -7,19 +7,22 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// noteRefusal follows a connection that could not be opened. If the broker has others that work, it
-// probably limits them. Both pools then give half of theirs back, or they could lock out each other,
-// the lookups, a loop's group member and the other processes of the host.
+// noteRefusal shrinks the pools after a connection to node could not be opened. If other connections
+// to the broker work, it probably limits their number. Both pools then give half of theirs back, or they
+// could lock out each other, the lookups, a loop's group member and the other processes of the host.
 func (c *Client) noteRefusal(node int32) {
 	if !c.pool.reaches(node) && !c.producePool.reaches(node) {
 		return
 	}
-	if first, second := c.pool.halve(node), c.producePool.halve(node); first || second {
+	halvedCoordinatorLanes := c.pool.halve(node)
+	halvedProduceLanes := c.producePool.halve(node)
+	if halvedCoordinatorLanes || halvedProduceLanes {
 		c.log.Log(kgo.LogLevelWarn, "a broker has not accepted a connection while others work, so fewer are used for a while; "+
 			"if it limits connections, set netclient.ProduceLanes and netclient.CoordinatorLanes", "broker", node, "pause", growthPause)
 	}
 }
 
+// reaches reports whether the pool, which may be nil, has a ready connection to node.
 func (p *lanePool) reaches(node int32) bool {
 	if p == nil {
 		return false
@@ -29,7 +32,8 @@ func (p *lanePool) reaches(node int32) bool {
 	return p.brokers[node].works()
 }
 
-// halve reports whether it has lowered the limit. Refusals within a second count as one.
+// halve limits the pool to half as many lanes as have a ready connection to node, but to no fewer than
+// firstLanes. It reports whether more than the new limit are ready. Refusals within a second count as one.
 func (p *lanePool) halve(node int32) bool {
 	if p == nil {
 		return false
@@ -45,7 +49,8 @@ func (p *lanePool) halve(node int32) bool {
 			working++
 		}
 	}
-	p.limit, p.limitedAt = max(firstLanes, working/2), time.Now()
+	p.limit = max(firstLanes, working/2)
+	p.limitedAt = time.Now()
 	p.shrinkSoon()
 	return working > p.limit
 }
@@ -56,14 +61,17 @@ func (p *lanePool) shrinkSoon() { p.c.spawn(p.shrink) }
 func (p *lanePool) shrink() {
 	var idle []*lazyClient
 	p.mu.Lock()
-	now, open := time.Now(), 0
+	now := time.Now()
+	open := 0
 	for i := firstLanes; i < len(p.lanes); i++ {
-		switch lane := &p.lanes[i]; {
+		lane := &p.lanes[i]
+		switch {
 		case lane.lazy == nil:
-		case lane.inFlight > 0, now.Before(lane.keepUntil), now.Sub(lane.lastUsed) < laneIdle && (i < p.allowed() || p.isFirstReady(i)):
+		case p.mustStayOpen(i, now):
 			open++
 		default:
-			idle, lane.lazy = append(idle, lane.lazy), nil
+			idle = append(idle, lane.lazy)
+			lane.lazy = nil
 			p.forgetConns(i)
 		}
 	}
@@ -80,6 +88,18 @@ func (p *lanePool) shrink() {
 	}
 }
 
+// mustStayOpen reports whether lane i is in use, or was used recently and is still wanted.
+func (p *lanePool) mustStayOpen(i int, now time.Time) bool {
+	lane := &p.lanes[i]
+	if lane.inFlight > 0 || now.Before(lane.keepUntil) {
+		return true
+	}
+	if now.Sub(lane.lastUsed) >= laneIdle {
+		return false
+	}
+	return i < p.allowed() || p.isFirstReady(i)
+}
+
 // isFirstReady reports whether no lower lane can take over this one's requests to some broker.
 func (p *lanePool) isFirstReady(lane int) bool {
 	for _, to := range p.brokers {
@@ -90,6 +110,7 @@ func (p *lanePool) isFirstReady(lane int) bool {
 	return false
 }
 
+// forgetConns marks a lane's connections as closed, and forgets the requests abandoned on them.
 func (p *lanePool) forgetConns(lane int) {
 	for _, to := range p.brokers {
 		if c := to.conn(lane); c != nil {

@@ -108,7 +108,8 @@ func (lc *lazyClient) discover(ctx context.Context, cl *kgo.Client) {
 		running := lc.c.spawn(func() {
 			err := lc.discoverNow(cl)
 			lc.mu.Lock()
-			lc.discovering, lc.discoverErr = nil, err
+			lc.discovering = nil
+			lc.discoverErr = err
 			lc.mu.Unlock()
 			close(over)
 		})

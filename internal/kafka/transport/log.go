@@ -121,7 +121,9 @@ func (w *WaitLog) Failed(err error, keyvals ...any) {
 	if now.Before(w.next) {
 		return
 	}
-	w.next, w.logged, w.keyvals = now.Add(waitLogEvery), true, keyvals
+	w.next = now.Add(waitLogEvery)
+	w.logged = true
+	w.keyvals = keyvals
 	w.write(kgo.LogLevelWarn, "still waiting for ", "err", err)
 }
 

@@ -58,7 +58,8 @@ func (cc *coordinatorCache) lookUp(ids []string) (rest []string) {
 		byID[resp.Coordinators[i].Key] = &resp.Coordinators[i]
 	}
 	for _, id := range ids {
-		node, err := int32(-1), errNoCoordinator(id)
+		node := int32(-1)
+		err := errNoCoordinator(id)
 		if a := byID[id]; a != nil {
 			node, err = cc.c.coordinatorOf(id, a.NodeID, a.ErrorCode, a.ErrorMessage)
 		}

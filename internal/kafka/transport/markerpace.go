@@ -33,8 +33,8 @@ const (
 // Where writes wait for polls and more than fewSessions are busy, a poll waits for others to join it:
 // see slackFor.
 type markerPace struct {
-	roundTrip time.Duration // of recent polls
-	shortest  time.Duration // of those round trips: the network's share, without queues
+	roundTrip time.Duration // moving average of the round trips of recent polls
+	shortest  time.Duration // shortest recent round trip: the network's share, without queues
 	// usual is the time after an EndTxn response at which a poll usually finds the markers.
 	usual time.Duration
 	// wasWritten means that the first poll for the last markers found them.
@@ -48,7 +48,9 @@ type markerPace struct {
 // A wrong guess costs the broker's backoff. That is not worth the gain if round trips are short, or if
 // other sessions share the connection.
 func (p *markerPace) expected(m *Markers) time.Time {
-	if p.shortest < distant || p.usual == 0 || !m.hasOwnLane {
+	isNearby := p.shortest < distant
+	hasEstimate := p.usual != 0
+	if isNearby || !hasEstimate || !m.hasOwnLane {
 		return time.Time{}
 	}
 	return m.ended.Add(p.usual - p.roundTrip/2)
@@ -96,6 +98,7 @@ func slackFor(others uint64, took time.Duration) time.Duration {
 	return min(took/3, brokerBackoff)
 }
 
+// learnRoundTrip updates roundTrip and shortest with the duration of a poll.
 func (p *markerPace) learnRoundTrip(took time.Duration) {
 	if p.roundTrip == 0 {
 		p.roundTrip = min(took, distant) // the first poll may have had to connect

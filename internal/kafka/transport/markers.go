@@ -2,16 +2,8 @@ package transport
 
 import (
 	"context"
-	"slices"
-	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/ktxn/ktxn/internal/kafka/request"
-	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // markerWaitLimit bounds the wait for markers. After that, the client falls back to
@@ -26,23 +18,23 @@ const markerWaitLimit = time.Second
 // state. A nil *Markers is never pending.
 type Markers struct {
 	poller     *markerPoller
-	id         string
+	id         string        // transactional ID
 	number     uint64        // sequence number among the coordinator's transactions
-	others     uint64        // transactions that have ended there since this ID's previous one
-	hasOwnLane bool          // a write that has to wait for them delays no other session
+	others     uint64        // number of transactions that have ended at the coordinator since this ID's previous one
+	hasOwnLane bool          // a write that has to wait for the markers delays no other session
 	slack      time.Duration // how long a poll may be delayed so that others can share it
 	ended      time.Time     // when the EndTxn response arrived
-	isOver     atomic.Bool   // the wait
+	isOver     atomic.Bool   // the wait for the markers has ended, for whatever reason
 	isSeen     atomic.Bool   // a poll has shown that the transaction is complete
 
 	// The following fields are guarded by poller.mu.
 	done       chan struct{} // closed when the wait is over; nil until somebody waits
-	twin       *Markers      // the wait of SeeComplete
-	listed     bool          // in the poller's list
-	deadline   time.Time     // zero until they are watched
+	twin       *Markers      // SeeComplete's separate wait for the same markers, if any
+	listed     bool          // the markers were added to poller.listed
+	deadline   time.Time     // when polling stops; zero until the markers are watched
 	guess      time.Time     // when writes stop waiting for a poll; zero: never
-	misses     int           // number of polls that found them missing
-	missingFor time.Duration // how long after the EndTxn they were last seen to be missing
+	misses     int           // number of polls that found the markers missing
+	missingFor time.Duration // how long after the EndTxn the markers were last seen to be missing
 }
 
 // NewMarkers returns the markers of a transaction whose EndTxn response just arrived from
@@ -63,9 +55,13 @@ func (c *Client) NewMarkers(node int32, id string, began time.Time, last *Marker
 // Pending reports whether there is still something to wait for.
 func (m *Markers) Pending() bool { return m != nil && !m.isOver.Load() }
 
+// isWatched reports whether polling for the markers has begun. The poller's mu is held.
+func (m *Markers) isWatched() bool { return !m.deadline.IsZero() }
+
 // finish ends the wait. The poller's mu is held.
 func (m *Markers) finish() {
-	if m.isOver.Store(true); m.done != nil {
+	m.isOver.Store(true)
+	if m.done != nil {
 		close(m.done)
 		m.done = nil
 	}
@@ -80,7 +76,7 @@ func (m *Markers) SharesDescribe() bool { return m != nil && m.slack > 0 }
 func (m *Markers) WatchIfRecent() {
 	m.ifPending(func(p *markerPoller, m *Markers) {
 		switch {
-		case !m.deadline.IsZero():
+		case m.isWatched():
 		case time.Since(m.ended) > p.pace.longAgo():
 			m.finish()
 		case p.pace.isOverdue(m):
@@ -133,7 +129,7 @@ func (m *Markers) Drop() { m.ifPending(func(_ *markerPoller, m *Markers) { m.fin
 // DropUnlessWatched is like Drop, unless the markers are being polled.
 func (m *Markers) DropUnlessWatched() {
 	m.ifPending(func(_ *markerPoller, m *Markers) {
-		if m.deadline.IsZero() {
+		if !m.isWatched() {
 			m.finish()
 		}
 	})
@@ -168,6 +164,8 @@ func (m *Markers) Wait(ctx, other context.Context) error {
 	return m.wait(ctx, other, timer.C)
 }
 
+// wait blocks until the wait for the markers is over, guessed fires, or either context is done.
+// guessed may be nil.
 func (m *Markers) wait(ctx, other context.Context, guessed <-chan time.Time) error {
 	var done chan struct{}
 	m.ifPending(func(_ *markerPoller, m *Markers) {
@@ -188,173 +186,5 @@ func (m *Markers) wait(ctx, other context.Context, guessed <-chan time.Time) err
 		return context.Cause(ctx)
 	case <-other.Done():
 		return context.Cause(other)
-	}
-}
-
-// markerPoller polls one coordinator for the markers of all sessions, with one
-// DescribeTransactions in flight at a time. Its goroutine runs only while markers are
-// watched.
-type markerPoller struct {
-	c     *Client
-	node  int32
-	wake  chan struct{} // interrupts a pause
-	ended atomic.Uint64 // counts transactions
-
-	mu      sync.Mutex // guards what follows
-	listed  []*Markers
-	pace    markerPace
-	running bool
-	next    time.Time // scheduled end of the latest pause
-}
-
-func (c *Client) markerPoller(node int32) *markerPoller {
-	p, ok := c.markerPollers.Load(node)
-	if !ok {
-		p, _ = c.markerPollers.LoadOrStore(node, &markerPoller{c: c, node: node, wake: make(chan struct{}, 1)})
-	}
-	return p.(*markerPoller)
-}
-
-func (p *markerPoller) list(m *Markers) {
-	if !m.listed {
-		m.listed = true
-		p.listed = append(p.listed, m)
-	}
-}
-
-func (p *markerPoller) watch(m *Markers) {
-	if !m.deadline.IsZero() {
-		return
-	}
-	m.deadline = time.Now().Add(markerWaitLimit)
-	p.list(m)
-	switch {
-	case !p.running:
-		if p.running = p.c.spawn(p.run); !p.running {
-			m.finish()
-		}
-	case p.pace.latest(m).Before(p.next): // one slow transaction must not delay the others
-		select {
-		case p.wake <- struct{}{}:
-		default:
-		}
-	}
-}
-
-func (p *markerPoller) run() {
-	var due []*Markers
-	for {
-		pause, ok := p.nextPause()
-		if !ok {
-			return
-		}
-		if pause > 0 && p.c.ctx.Err() == nil {
-			_ = wait.SleepUnlessClosed(p.c.ctx, pause, p.wake) // nextPause recomputes the pause either way
-			continue
-		}
-		sentAt := time.Now()
-		var deadline time.Time
-		if due, deadline = p.appendDue(due[:0], sentAt); len(due) > 0 {
-			missing, complete := p.poll(due, deadline)
-			p.applyPoll(due, sentAt, missing, complete)
-		}
-	}
-}
-
-// nextPause returns the time until the next poll, or false if no markers are watched.
-func (p *markerPoller) nextPause() (time.Duration, bool) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.listed = slices.DeleteFunc(p.listed, func(m *Markers) bool { return !m.Pending() })
-	p.running = false
-	for _, m := range p.listed {
-		if at := p.pace.latest(m); !m.deadline.IsZero() && (!p.running || at.Before(p.next)) {
-			p.running, p.next = true, at
-		}
-	}
-	return pauseUntil(p.next, time.Now()), p.running
-}
-
-// appendDue appends the markers that are due for a poll and returns the earliest wait
-// deadline.
-func (p *markerPoller) appendDue(due []*Markers, now time.Time) ([]*Markers, time.Time) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	deadline := now.Add(markerWaitLimit)
-	for _, m := range p.listed {
-		watched := !m.deadline.IsZero()
-		if m.Pending() && (watched && now.After(m.deadline) || p.c.ctx.Err() != nil) {
-			m.finish()
-		}
-		if !m.Pending() {
-			continue
-		}
-		if watched && m.deadline.Before(deadline) {
-			deadline = m.deadline
-		}
-		if pauseUntil(p.pace.earliest(m), now) == 0 {
-			due = append(due, m)
-		}
-	}
-	return due, deadline
-}
-
-// poll returns the sorted IDs whose markers are missing: all of them if the deadline
-// expires, and none on any other error. complete has those that the coordinator has described
-// otherwise. It uses the lookup lane to avoid queuing behind an EndTxn.
-func (p *markerPoller) poll(due []*Markers, deadline time.Time) (missing, complete []string) {
-	ctx, cancel := context.WithDeadline(p.c.ctx, deadline)
-	defer cancel()
-	ids := make([]string, len(due))
-	for i, m := range due {
-		ids[i] = m.id
-	}
-	slices.Sort(ids)
-	ids = slices.Compact(ids) // see SeeComplete
-	req := request.DescribeTransactions(ids...)
-	res := p.c.lookup.Do(ctx, Call{
-		Target: Node(p.node),
-		New:    func() kmsg.Request { return req },
-		StopIf: func(Result) bool { return true },
-	})
-	switch {
-	case res.Err != nil && ctx.Err() != nil: // the other waits continue until their own deadlines
-		missing = slices.Clone(ids)
-	case res.Err == nil:
-		states := res.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates
-		for i := range states {
-			if IsTxnEnding(states[i].State) {
-				missing = append(missing, states[i].TransactionalID)
-			} else if states[i].ErrorCode == 0 {
-				complete = append(complete, states[i].TransactionalID)
-			}
-		}
-	}
-	slices.Sort(missing)
-	slices.Sort(complete)
-	return missing, complete
-}
-
-// IsTxnEnding reports whether a coordinator in this state has begun to end the transaction, and has yet to
-// finish its markers. The other predicates are in package coordinator, which imports this one.
-func IsTxnEnding(state string) bool { return strings.HasPrefix(state, "Prepare") }
-
-// applyPoll completes the waits for markers that are no longer missing.
-func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing, complete []string) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.pace.learnRoundTrip(time.Since(sentAt))
-	for _, m := range due {
-		if _, ok := slices.BinarySearch(missing, m.id); ok {
-			m.misses++
-			m.missingFor = sentAt.Sub(m.ended)
-		} else if m.Pending() {
-			_, isComplete := slices.BinarySearch(complete, m.id)
-			if m.isSeen.Store(isComplete); isComplete && m.twin != nil {
-				m.twin.finish()
-			}
-			p.pace.learn(m.missingFor, sentAt.Sub(m.ended))
-			m.finish()
-		}
 	}
 }

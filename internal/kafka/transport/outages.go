@@ -22,7 +22,7 @@ import (
 // outages is what a client has noticed of brokers that went away.
 type outages struct {
 	disruptions atomic.Uint64
-	lastOutage  atomic.Uint64 // the count after the last disruption that was an outage
+	lastOutage  atomic.Uint64 // value of disruptions after the last disruption that was an outage
 	releases    releases
 
 	watcher door.Slot
@@ -38,8 +38,14 @@ func (c *Client) NoteDisruption() { c.topics.outages.disruptions.Add(1) }
 // NoteOutage is NoteDisruption for a broker that is unreachable, or a partition or group that none serves.
 func (c *Client) NoteOutage() {
 	o := &c.topics.outages
-	for now := o.disruptions.Add(1); ; {
-		if last := o.lastOutage.Load(); last >= now || o.lastOutage.CompareAndSwap(last, now) {
+	count := o.disruptions.Add(1)
+	// Raise lastOutage to count, unless a concurrent call has raised it further.
+	for {
+		last := o.lastOutage.Load()
+		if last >= count {
+			return
+		}
+		if o.lastOutage.CompareAndSwap(last, count) {
 			return
 		}
 	}
@@ -47,7 +53,10 @@ func (c *Client) NoteOutage() {
 
 // hasLostLeader reports whether a partition has no leader that had one in an earlier version of t, which may be nil.
 func (t *Topic) hasLostLeader(before *Topic) bool {
-	for i := 0; before != nil && i < min(len(t.Partitions), len(before.Partitions)); i++ {
+	if before == nil {
+		return false
+	}
+	for i := range min(len(t.Partitions), len(before.Partitions)) {
 		if t.Partitions[i].Leader < 0 && before.Partitions[i].Leader >= 0 {
 			return true
 		}
@@ -71,6 +80,7 @@ func (c *Client) NoteRetry(r Retry) {
 	}
 }
 
+// isHandover reports whether err means that a leader or coordinator is handing over to another broker.
 func isHandover(err error) bool {
 	ke, _ := errors.AsType[*kerr.Error](err)
 	return slices.Contains([]*kerr.Error{kerr.NotLeaderForPartition, kerr.FencedLeaderEpoch, kerr.NotCoordinator, kerr.CoordinatorLoadInProgress}, ke)

@@ -67,7 +67,8 @@ func (l *ProduceLane) send(node int32, t wire.Tracked) (*lazyClient, kmsg.Respon
 			resp, err = wire.Send(context.Background(), lc.broker(cl, node), t)
 		}
 		how := endingOf(err, t.Written(), false)
-		if (*Lane)(l).release(held, how); how != notConnected {
+		(*Lane)(l).release(held, how)
+		if how != notConnected {
 			return lc, resp, err
 		}
 	}
@@ -85,7 +86,8 @@ func (l *ProduceLane) failure(lc *lazyClient, node int32, t wire.Tracked, err er
 	// Only the user's version caps can rule out Produce on every broker.
 	if l.c.minVersions != nil || !l.c.capsHave(keyProduce) {
 		var class Class
-		if class, err = l.c.classifyUnsent(l.c.ctx, node, t, err); class == ClassUnsupported {
+		class, err = l.c.classifyUnsent(l.c.ctx, node, t, err)
+		if class == ClassUnsupported {
 			return err
 		}
 	}

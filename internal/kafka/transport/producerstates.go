@@ -45,7 +45,8 @@ func (c *Client) ProducerStates(ctx context.Context, producerIDs ...int64) ([]Pr
 				for chunk := range slices.Chunk(partitions, producerStatesChunk) {
 					found, done, err := c.producerStatesAt(ctx, leader, chunk, producerIDs)
 					mu.Lock()
-					states, failed = append(states, found...), errors.Join(failed, err)
+					states = append(states, found...)
+					failed = errors.Join(failed, err)
 					for _, p := range done {
 						described[p] = true
 					}
@@ -57,7 +58,10 @@ func (c *Client) ProducerStates(ctx context.Context, producerIDs ...int64) ([]Pr
 			})
 		}
 		leaders.Wait()
-		if failed == nil || attempt == producerStatesAttempts || wait.SleepUnlessClosed(ctx, c.backoff(attempt), c.Done()) != nil {
+		if failed == nil || attempt == producerStatesAttempts {
+			return states, failed
+		}
+		if err := wait.SleepUnlessClosed(ctx, c.backoff(attempt), c.Done()); err != nil {
 			return states, failed
 		}
 	}

@@ -84,10 +84,12 @@ func (rs *rounds[K, V]) join(c *Client, key K, it item, send func(context.Contex
 	return r
 }
 
+// leave removes a caller from r, and cancels r if no caller is left.
 func (rs *rounds[K, V]) leave(key K, r *round[K, V]) {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
-	if r.callers--; r.callers > 0 {
+	r.callers--
+	if r.callers > 0 {
 		return
 	}
 	r.cancel()

@@ -20,10 +20,10 @@ type run struct {
 	call Call
 	res  Result
 
-	lazy    *lazyClient // of the last attempt
-	held    lease       // likewise
-	key     int16       // of the request, once one has been built
-	lastErr error       // of the last failed attempt
+	lazy    *lazyClient // lane of the last attempt
+	held    lease       // lease of the last attempt
+	key     int16       // API key of the request, once one has been built
+	lastErr error       // error of the last attempt that was to be retried
 	streak  streak
 	wait    WaitLog
 	netErrs int // consecutive network errors
@@ -42,14 +42,14 @@ type failure struct {
 func (r *run) attempt(ctx context.Context) (again bool) {
 	f := r.once(ctx)
 	if f == nil {
-		r.res.Err, r.res.Class = nil, ClassNone
+		r.setOutcome(ClassNone, nil)
 		r.wait.Over()
 		return false
 	}
 	if ctx.Err() != nil && f.class.Retries() {
 		return r.canceled(ctx, f.err)
 	}
-	r.res.Err, r.res.Class = f.err, f.class
+	r.setOutcome(f.class, f.err)
 	if !f.class.Retries() {
 		r.res.Err = r.nameACL(f.err)
 		return false
@@ -59,7 +59,7 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 	}
 	tries := r.streak.count(f.code)
 	if err := r.streak.persistentError(f.err); err != nil {
-		r.res.Err, r.res.Class = err, ClassifyPersistent(r.l.c.tableKey(r.key))
+		r.setOutcome(ClassifyPersistent(r.l.c.tableKey(r.key)), err)
 		return false
 	}
 	if r.call.StopIf != nil && r.call.StopIf(r.res) {
@@ -76,13 +76,25 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 		if ctx.Err() != nil {
 			return r.canceled(ctx, f.err)
 		}
-		r.res.Err, r.res.Class = closedError(f.err), ClassFatal
+		r.setOutcome(ClassFatal, closedError(f.err))
 		return false
 	}
 	return r.call.BeforeRetry == nil || r.call.BeforeRetry(ctx, r.res)
 }
 
-// canceled sets the result of a call whose context is done.
+// setOutcome sets the class and the error that Do returns unless a later attempt replaces them.
+func (r *run) setOutcome(class Class, err error) {
+	r.res.Class = class
+	r.res.Err = err
+}
+
+// noteMaybeApplied records that the broker may have applied an attempt without confirming it.
+func (r *run) noteMaybeApplied() {
+	r.res.NoResponse = true
+	r.res.LostAt = time.Now()
+}
+
+// canceled sets the result of a call whose context is done. It returns false, for attempt to return.
 func (r *run) canceled(ctx context.Context, last error) bool {
 	if e, ok := errors.AsType[*contextError](last); ok { // a lookup canceled by ctx
 		last = e.last
@@ -113,7 +125,9 @@ func (r *run) once(ctx context.Context) *failure {
 	if _, err := r.lazy.client(); err != nil {
 		return &failure{class: ClassFatal, err: err}
 	}
-	if r.call.Before != nil && (err == nil || ctx.Err() == nil) { // it would mistake the cancellation for a failed check
+	// Before would mistake a cancellation during acquire for a failed check.
+	acquireWasCanceled := err != nil && ctx.Err() != nil
+	if r.call.Before != nil && !acquireWasCanceled {
 		if err := r.call.Before(ctx); err != nil {
 			return &failure{class: ClassFatal, err: err}
 		}
@@ -128,33 +142,40 @@ func (r *run) once(ctx context.Context) *failure {
 	for err == nil {
 		req, resp, err = r.sendOrShare(ctx, req)
 		isAbandoned := ctx.Err() != nil || r.call.IsAbandoned != nil && r.call.IsAbandoned()
-		if how = endingOf(err, req.Written(), isAbandoned); how != notConnected {
+		how = endingOf(err, req.Written(), isAbandoned)
+		if how != notConnected {
 			break
 		}
+		// The connection had closed before the request was sent. Taking another is not a new attempt.
 		r.l.release(r.held, how)
-		how, err = withdrawn, r.acquire(ctx, node)
+		err = r.acquire(ctx, node)
+		how = withdrawn
 	}
 	if err != nil {
 		r.l.c.doubtAfterTimeout(ctx, r.call.Target, node, err)
 	}
 	if errors.Is(err, errDetached) {
 		// kgo still has the request, and may write it later.
-		r.res.Sent, r.res.NoResponse, r.res.LostAt = true, true, time.Now()
+		r.res.Sent = true
+		r.noteMaybeApplied()
 		return &failure{class: ClassRetriable, err: ctx.Err(), sent: true}
 	}
 	if req.Written() {
-		r.res.Sent, r.res.Version = true, req.GetVersion()
+		r.res.Sent = true
+		r.res.Version = req.GetVersion()
 	}
 	if err != nil {
 		return r.networkFailure(ctx, req, sendError(err))
 	}
-	r.res.Resp, r.netErrs = resp, 0
+	r.res.Resp = resp
+	r.netErrs = 0
 	return r.responseFailure(req.Key(), resp)
 }
 
 // acquire sets lazy and held for a request to node.
 func (r *run) acquire(ctx context.Context, node int32) (err error) {
-	if r.lazy, r.held, err = r.l.acquire(ctx, node); err != nil {
+	r.lazy, r.held, err = r.l.acquire(ctx, node)
+	if err != nil {
 		return err
 	}
 	cl, err := r.lazy.client()
@@ -164,6 +185,7 @@ func (r *run) acquire(ctx context.Context, node int32) (err error) {
 	return err
 }
 
+// track builds the request for one attempt, with the call's limits on versions and writes.
 func (r *run) track() wire.Tracked {
 	req := wire.Track(r.call.New())
 	r.key = req.Key()
@@ -225,9 +247,11 @@ func (r *run) sendOrShare(ctx context.Context, req wire.Tracked) (wire.Tracked, 
 // on it. Those requests get a context that cannot be canceled. If ctx is canceled, send
 // returns errDetached and the request continues in the background.
 //
-// So does a written request with OnMayArrive, whose connection must be watched.
+// A request with OnMayArrive also continues in the background once it is written, because its
+// connection must be watched.
 func (r *run) send(ctx context.Context, to *kgo.Broker, req wire.Tracked) (kmsg.Response, error) {
-	mayCancel, onMayArrive := !cancelClosesConnection(req), r.call.OnMayArrive
+	mayCancel := !cancelClosesConnection(req)
+	onMayArrive := r.call.OnMayArrive
 	if mayCancel {
 		r.held.guard(req) // the others use connections that no pool opens
 	}
@@ -239,18 +263,20 @@ func (r *run) send(ctx context.Context, to *kgo.Broker, req wire.Tracked) (kmsg.
 		err  error
 	}
 	got := make(chan result, 1)
-	sending, cancel := context.WithoutCancel(ctx), func() {}
+	sending := context.WithoutCancel(ctx)
+	cancel := func() {}
 	if mayCancel {
 		sending, cancel = context.WithCancel(sending)
 	}
-	if !r.l.c.spawn(func() {
+	running := r.l.c.spawn(func() {
 		defer cancel()
 		resp, err := wire.Send(sending, to, req)
 		if err != nil && onMayArrive != nil && req.Written() {
 			onMayArrive()
 		}
 		got <- result{resp, err}
-	}) {
+	})
+	if !running {
 		cancel()
 		return nil, kgo.ErrClientClosed
 	}
@@ -295,14 +321,15 @@ func (r *run) responseFailure(key int16, resp kmsg.Response) *failure {
 		return nil
 	}
 	if row.MaybeApplied {
-		r.res.NoResponse, r.res.LostAt = true, time.Now()
+		r.noteMaybeApplied()
 	}
 	if !row.Class.Retries() {
 		return &failure{code: code, class: row.Class, err: codeError(code, msg)}
 	}
 	if coordinatorMoved(code) {
 		r.l.c.forget(r.lazy, r.call.Target, r.res.Node)
-		if r.moved++; r.moved%3 == 0 {
+		r.moved++
+		if r.moved%3 == 0 {
 			// kgo may have a stale address for the node that now belongs to another broker.
 			r.lazy.refreshBrokers()
 		}
@@ -331,7 +358,7 @@ func (r *run) lookupFailure(ctx context.Context, err error) *failure {
 		return &failure{class: ClassFatal, err: closedError(r.lastErr)}
 	}
 	class := ClassFatal
-	if le := (*lookupError)(nil); errors.As(err, &le) {
+	if le, ok := errors.AsType[*lookupError](err); ok {
 		class = le.class
 	}
 	if class.Retries() { // the error persisted
@@ -344,7 +371,7 @@ func (r *run) lookupFailure(ctx context.Context, err error) *failure {
 func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *failure {
 	f := &failure{class: ClassRetriable, err: err, sent: req.Written()}
 	if f.sent {
-		r.res.NoResponse, r.res.LostAt = true, time.Now()
+		r.noteMaybeApplied()
 	}
 	switch {
 	case ctx.Err() != nil:
@@ -353,7 +380,8 @@ func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *
 		}
 		return f
 	case r.l.isClosed() || errors.Is(err, kgo.ErrClientClosed):
-		f.class, f.err = ClassFatal, closedError(r.lastErr)
+		f.class = ClassFatal
+		f.err = closedError(r.lastErr)
 		return f
 	}
 	r.netErrs++
@@ -365,11 +393,13 @@ func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *
 		r.lazy.refreshBrokers()
 	}
 	kind := r.call.Target.kind
+	failedRepeatedly := r.netErrs > 1
 	// A closed connection is usually just reopened. A silent broker would cost two more timeouts.
-	if kind == targetAny || !f.sent || r.netErrs > 1 || errors.Is(err, os.ErrDeadlineExceeded) {
+	mayBeGone := !f.sent || failedRepeatedly || errors.Is(err, os.ErrDeadlineExceeded)
+	if kind == targetAny || mayBeGone {
 		r.l.c.forget(r.lazy, r.call.Target, r.res.Node)
 	}
-	if kind == targetNode && r.netErrs > 1 {
+	if kind == targetNode && failedRepeatedly {
 		f.class = ClassRefresh
 	}
 	return f

@@ -22,16 +22,18 @@ const (
 // Amazon MSK has done. A client opens several connections to a broker at its start, and its first
 // transaction would fail because one of them was rejected.
 type logins struct {
-	worked atomic.Bool
+	worked atomic.Bool // the credentials have been accepted at least once
 
 	mu          sync.Mutex // guards what follows
-	first, last time.Time  // of the current series of rejections
+	first, last time.Time  // times of the first and last rejection in the current series
 }
 
 // NoteWrite records that a request was written with the client's credentials, perhaps by a group's kgo
 // client. Only those of the handshake precede the authentication.
 func (c *Client) NoteWrite(key kmsg.Key) {
-	if l := &c.logins; !l.worked.Load() && key != kmsg.ApiVersions && key != kmsg.SASLHandshake && key != kmsg.SASLAuthenticate {
+	l := &c.logins
+	isHandshake := key == kmsg.ApiVersions || key == kmsg.SASLHandshake || key == kmsg.SASLAuthenticate
+	if !isHandshake && !l.worked.Load() {
 		l.worked.Store(true)
 	}
 }
@@ -48,7 +50,8 @@ func (c *Client) RetryLogin(err error) error {
 	if l.last.IsZero() || time.Since(l.last) > saslQuiet {
 		l.first = time.Now()
 	}
-	if l.last = time.Now(); time.Since(l.first) >= saslPatience {
+	l.last = time.Now()
+	if time.Since(l.first) >= saslPatience {
 		return err
 	}
 	return loginError(err.Error())

@@ -79,7 +79,8 @@ func (tc *topicCache) run() {
 		for _, t := range topics {
 			e := tc.entryLocked(t.Name)
 			before := e.topic.Load()
-			if e.update(t); t.hasLostLeader(before) {
+			e.update(t)
+			if t.hasLostLeader(before) {
 				tc.c.NoteOutage() // a leader that is fenced, but still running, only says that it is not the leader
 			}
 		}

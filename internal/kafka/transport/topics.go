@@ -139,16 +139,20 @@ const maxStaleResponses = 5
 // update caches t. Cached leaders with a newer epoch are retained, because the responding
 // broker may lag behind others.
 func (e *topicEntry) update(t *Topic) {
-	old := false
+	isStale := false
 	if cached := e.topic.Load(); cached != nil && cached.ID == t.ID && t.ID != ([16]byte{}) {
 		for i := range min(len(cached.Partitions), len(t.Partitions)) {
 			epoch := t.Partitions[i].LeaderEpoch // -1: the partition has no leader now
-			if epoch >= 0 && epoch < cached.Partitions[i].LeaderEpoch && e.staleResponses < maxStaleResponses {
-				t.Partitions[i], old = cached.Partitions[i], true
+			hasOlderLeader := epoch >= 0 && epoch < cached.Partitions[i].LeaderEpoch
+			if hasOlderLeader && e.staleResponses < maxStaleResponses {
+				t.Partitions[i] = cached.Partitions[i]
+				isStale = true
 			}
 		}
 	}
-	if e.staleResponses++; !old {
+	if isStale {
+		e.staleResponses++
+	} else {
 		e.staleResponses = 0
 	}
 	e.topic.Store(t)

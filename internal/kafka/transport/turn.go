@@ -105,7 +105,8 @@ func (ts *turns) join(id string) *turn {
 func (ts *turns) leave(id string, t *turn) {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
-	if t.users--; t.users == 0 {
+	t.users--
+	if t.users == 0 {
 		delete(ts.byID, id)
 	}
 }

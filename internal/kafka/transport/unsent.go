@@ -21,7 +21,8 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 	key := req.Key()
 	var version *wire.VersionError
 	var code *kerr.Error
-	switch err = c.RetryLogin(err); {
+	err = c.RetryLogin(err)
+	switch {
 	case errors.Is(err, errNoProof) && errors.Is(err, kerr.UnsupportedVersion):
 		return ClassUnsupported, err
 	case errors.As(err, &version):

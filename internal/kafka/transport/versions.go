@@ -193,7 +193,8 @@ func (vc *versionCache) requestLocked(node int32, e *nodeEntry) *versionsRequest
 		close(request.done)
 	})
 	if !running {
-		e.request, request.err = nil, kgo.ErrClientClosed
+		e.request = nil
+		request.err = kgo.ErrClientClosed
 		close(request.done)
 	}
 	return request
@@ -240,7 +241,9 @@ func (vc *versionCache) queryBroker(ctx context.Context, to *kgo.Broker, node in
 	versions := resp.(*kmsg.ApiVersionsResponse)
 	// A broker that does not support the request's version returns UNSUPPORTED_VERSION but
 	// still lists all its keys.
-	if code := versions.ErrorCode; code != 0 && (code != kerr.UnsupportedVersion.Code || len(versions.ApiKeys) < 2) {
+	code := versions.ErrorCode
+	listsKeysAnyway := code == kerr.UnsupportedVersion.Code && len(versions.ApiKeys) >= 2
+	if code != 0 && !listsKeysAnyway {
 		return nil, fmt.Errorf("requesting API versions from %s: %w", brokerName(node), codeError(code, ""))
 	}
 	vc.c.noteRelease(node, versions)
@@ -258,7 +261,8 @@ func (vc *versionCache) store(node int32, v *NodeVersions, drops int) {
 	vc.mu.Lock()
 	defer vc.mu.Unlock()
 	if e := vc.entry(node); e.drops == drops {
-		e.v, e.at = v, time.Now()
+		e.v = v
+		e.at = time.Now()
 	}
 	for _, e := range vc.nodes {
 		if e.v != nil && e.v.Feature(featureTransactionVersion) != v.Feature(featureTransactionVersion) {
@@ -356,7 +360,8 @@ func (c *Client) coordinatorVersions(ctx context.Context, id string, age time.Du
 		node := anyNode
 		if id != "" {
 			var err error
-			if node, err = c.coordinators.txn.find(ctx, id); err != nil {
+			node, err = c.coordinators.txn.find(ctx, id)
+			if err != nil {
 				return nil, DeniedID(err, kmsg.ACLOperationWrite, id) // every caller is about to use the ID
 			}
 		}
