@@ -52,6 +52,7 @@ func DeniedID(err error, op kmsg.ACLOperation, id string) error {
 	return denied(err, kerr.TransactionalIDAuthorizationFailed, op, "transactional ID", id)
 }
 
+// denied names the missing ACL if err has the given code. kind is the type of resource, such as "topic".
 func denied(err error, code *kerr.Error, op kmsg.ACLOperation, kind string, names ...string) error {
 	if !errors.Is(err, code) {
 		return err
@@ -79,7 +80,11 @@ func (r *run) nameACL(err error) error {
 	if code, ok := errors.AsType[*kerr.Error](err); !ok || !strings.HasSuffix(code.Message, "_AUTHORIZATION_FAILED") {
 		return err
 	}
-	const read, write, describe = kmsg.ACLOperationRead, kmsg.ACLOperationWrite, kmsg.ACLOperationDescribe
+	const (
+		read     = kmsg.ACLOperationRead
+		write    = kmsg.ACLOperationWrite
+		describe = kmsg.ACLOperationDescribe
+	)
 	target := r.call.Target.id
 	var topics []string
 	switch req := r.call.New().(type) {
@@ -90,14 +95,18 @@ func (r *run) nameACL(err error) error {
 	case *kmsg.AddOffsetsToTxnRequest:
 		return DeniedGroup(DeniedID(err, write, target), read, req.Group)
 	case *kmsg.TxnOffsetCommitRequest:
-		return DeniedTopic(DeniedGroup(DeniedID(err, write, req.TransactionalID), read, req.Group), read, rejectedOffsets(req, r.res.Resp)...)
+		err = DeniedID(err, write, req.TransactionalID)
+		err = DeniedGroup(err, read, req.Group)
+		return DeniedTopic(err, read, rejectedOffsets(req, r.res.Resp)...)
 	case *wire.AddShareAcksToTxnRequest:
 		return DeniedGroup(DeniedID(err, write, target), read, req.GroupID)
 	case *wire.TxnShareAcknowledgeRequest:
 		for _, t := range req.Topics {
 			topics = append(topics, r.l.c.topics.namesOf(t.TopicID)...)
 		}
-		return DeniedTopic(DeniedGroup(DeniedID(err, write, req.TransactionalID), read, req.GroupID), read, topics...)
+		err = DeniedID(err, write, req.TransactionalID)
+		err = DeniedGroup(err, read, req.GroupID)
+		return DeniedTopic(err, read, topics...)
 	case *kmsg.ShareGroupHeartbeatRequest, *kmsg.OffsetCommitRequest:
 		return DeniedGroup(err, read, target)
 	case *kmsg.DescribeGroupsRequest, *kmsg.OffsetFetchRequest, *kmsg.ShareGroupDescribeRequest, *kmsg.DescribeShareGroupOffsetsRequest:

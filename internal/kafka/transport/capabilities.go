@@ -102,8 +102,9 @@ func (c *Client) querySupport(ctx context.Context, node int32, has func(*NodeVer
 		if err == nil {
 			return has(v), nil
 		}
-		if again, err := c.canRetryLookup(err); !again || ctx.Err() != nil || try == supportTries {
-			return false, err
+		again, finalErr := c.canRetryLookup(err)
+		if !again || ctx.Err() != nil || try == supportTries {
+			return false, finalErr
 		}
 		c.lookup.lazy.refreshBrokers()
 		if serr := sleepBeforeRetry(ctx, c.backoff(try), c.Done()); serr != nil {

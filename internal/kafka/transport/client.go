@@ -67,17 +67,19 @@ type Client struct {
 	announced   announcements
 	logins      logins
 
-	backoff        func(n int) time.Duration // after the nth consecutive failure
+	backoff        func(n int) time.Duration // returns the wait after the nth consecutive failure
 	busyBackoff    time.Duration             // the longest wait after CONCURRENT_TRANSACTIONS
-	requestTimeout time.Duration             // after which kgo gives up a connection
-	lookupClient   *kgo.Client               // of the lookup lane
+	requestTimeout time.Duration             // how long kgo waits before it gives up a connection
+	lookupClient   *kgo.Client               // kgo client of the lookup lane
 	lookup         *Lane
-	lanes          []*Lane        // of a fixed number; otherwise there is a pool
-	produceLanes   []*ProduceLane // likewise
-	pool           *lanePool
-	producePool    *lanePool
-	nextLane       atomic.Uint32
-	nextProduce    atomic.Uint32
+
+	// Each kind of lane has either a fixed list or a pool, never both.
+	lanes        []*Lane        // fixed coordinator lanes
+	produceLanes []*ProduceLane // fixed produce lanes
+	pool         *lanePool      // coordinator lanes that follow the demand
+	producePool  *lanePool      // produce lanes that follow the demand
+	nextLane     atomic.Uint32  // number of calls to Lane
+	nextProduce  atomic.Uint32  // number of calls to ProduceLane
 
 	coordinators  coordinators
 	turns         turns
@@ -151,6 +153,7 @@ func New(o Options) (*Client, error) {
 	return c, nil
 }
 
+// readSettings copies the values of the user's kgo options from the lookup lane's client.
 func (c *Client) readSettings() {
 	look := c.lookupClient
 	c.log = slogLogger{"ktxn"}

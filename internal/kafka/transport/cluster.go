@@ -11,6 +11,7 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
+// nodeIDs returns the sorted IDs of the brokers in a response.
 func nodeIDs(resp *kmsg.MetadataResponse) []int32 {
 	nodes := make([]int32, 0, len(resp.Brokers))
 	for _, b := range resp.Brokers {

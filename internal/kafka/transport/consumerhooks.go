@@ -44,9 +44,10 @@ type announcements struct {
 	byHook map[kgo.Hook]*announcement
 }
 
+// announcement tracks the clients that share one hook.
 type announcement struct {
-	first *kgo.Client
-	open  int
+	first *kgo.Client // the only client that the hook was told of
+	open  int         // number of clients that are not closed yet
 }
 
 // announcer presents the clients that share a hook as one: the first, which stays open until the last

@@ -33,6 +33,7 @@ func (c *Client) DescribeBatched(ctx context.Context, id string) (_ *kmsg.Descri
 	return states[id], node
 }
 
+// describeTransactions returns, by ID, the states that node reports without an error code.
 func (c *Client) describeTransactions(ctx context.Context, node int32, ids []item) (map[string]*txnState, error) {
 	states := make(map[string]*txnState, len(ids))
 	for chunk := range slices.Chunk(ids, maxLookups) {
@@ -72,6 +73,7 @@ func (c *Client) OpenTransactionStartBatched(ctx context.Context, leader int32, 
 // producer that a partition knows.
 const MaxDescribedPartitions = 32
 
+// describeProducers returns the producers of each partition that leader reports without an error code.
 func (c *Client) describeProducers(ctx context.Context, leader int32, partitions []item) (map[item][]Producer, error) {
 	producers := make(map[item][]Producer)
 	slices.SortFunc(partitions, item.compare)

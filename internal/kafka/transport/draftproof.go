@@ -42,7 +42,8 @@ var errNoProof = errors.New("no proof of support")
 // An earlier Supports is not enough. A broker may since have joined, or restarted with a release that
 // has the same key or version with another layout, and kgo would compare only those numbers.
 func (r *run) checkDrafts(ctx context.Context, to *kgo.Broker, req wire.Tracked) error {
-	c, node := r.l.c, r.res.Node
+	c := r.l.c
+	node := r.res.Node
 	capabilities := c.draftsOf(req.Unwrap())
 	if len(capabilities) == 0 {
 		return nil

@@ -21,8 +21,8 @@ var defaultProofs = map[string]wire.Proof{
 // from them.
 type drafts struct {
 	proofs    map[string]wire.Proof // by capability
-	keys      map[string]int16      // by the name of the request
-	tableKeys map[int16]int16       // from a key in keys to the one that the retry table has
+	keys      map[string]int16      // API key by the name of the draft request
+	tableKeys map[int16]int16       // maps each API key in keys to the one that the retry table lists
 }
 
 func newDrafts(user map[string]wire.Proof) (drafts, error) {

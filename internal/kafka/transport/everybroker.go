@@ -29,12 +29,15 @@ func (c *Client) EveryBroker(ctx context.Context, call Call) ([]kmsg.Response, e
 			return nil, failed.Err
 		}
 		waiting.Failed(failed.Err)
-		if wait.SleepUnlessClosed(ctx, c.backoff(attempt), c.Done()) != nil && ctx.Err() != nil {
+		err = wait.SleepUnlessClosed(ctx, c.backoff(attempt), c.Done())
+		if err != nil && ctx.Err() != nil {
 			return nil, newContextError(ctx, failed.Err)
 		}
 	}
 }
 
+// sendToEach makes one attempt at each node, concurrently. It returns the successful responses and
+// the last failure.
 func (c *Client) sendToEach(ctx context.Context, nodes []int32, call Call) (responses []kmsg.Response, failed Result) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -46,7 +49,7 @@ func (c *Client) sendToEach(ctx context.Context, nodes []int32, call Call) (resp
 		go func() { results <- c.lookup.Do(ctx, call) }()
 	}
 	stragglers := time.AfterFunc(stragglerTimeout, cancel)
-	stragglers.Stop()
+	stragglers.Stop() // the first response starts the timer
 	defer stragglers.Stop()
 	for range nodes {
 		res := <-results

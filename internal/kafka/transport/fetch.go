@@ -74,10 +74,10 @@ type fetchOpts struct {
 	isolationLevel int8
 }
 
+// fetch returns the undecoded response for one partition. It retries while the broker throttles the client.
 func (c *Client) fetch(ctx context.Context, leader int32, from Position, opts fetchOpts) (*kmsg.FetchResponseTopicPartition, error) {
 	waiting := NewWaitLog(c.log, "the fetch quota to allow a read")
-	// A throttled response does not count toward the quota, so one that exceeds it alone must shrink.
-	for ; ; opts.maxBytes = max(1, opts.maxBytes/4) {
+	for {
 		res := c.lookup.Do(ctx, fetchCall(leader, from, opts))
 		switch {
 		case res.Class == ClassRefresh:
@@ -103,6 +103,8 @@ func (c *Client) fetch(ctx context.Context, leader int32, from Position, opts fe
 			}
 			return nil, err
 		}
+		// A throttled response does not count toward the quota, so one that exceeds it alone must shrink.
+		opts.maxBytes = max(1, opts.maxBytes/4)
 	}
 }
 
@@ -115,7 +117,8 @@ func fetchCall(leader int32, from Position, opts fetchOpts) Call {
 			req.MinBytes = 1
 			req.IsolationLevel = opts.isolationLevel
 			if opts.isolationLevel == request.ReadCommitted {
-				// The partition's limit is enough. At the response's, kfake omits the aborted transactions.
+				// The partition's limit is enough. If the response's limit is reached,
+				// kfake omits the aborted transactions.
 				req.MaxBytes = math.MaxInt32
 			}
 			return req

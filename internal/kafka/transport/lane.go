@@ -17,10 +17,10 @@ import (
 // a client from a [lanePool] for each request.
 type Lane struct {
 	c      *Client
-	lazy   *lazyClient
-	pool   *lanePool
-	sender sender
-	limit  int // of the pool's lanes that it may choose from
+	lazy   *lazyClient // the lane's own client; nil if it uses a pool
+	pool   *lanePool   // nil if the lane has its own client
+	sender sender      // identifies the lane's requests in the pool
+	limit  int         // number of the pool's lanes that it may choose from
 }
 
 func (c *Client) newLane() *Lane { return &Lane{c: c, lazy: newLazyClient(c)} }
@@ -53,7 +53,7 @@ func (l lease) guard(req wire.Tracked) {
 	}
 }
 
-// done is closed when the lane is.
+// done returns a channel that is closed when the lane is closed.
 func (l *Lane) done() <-chan struct{} {
 	if l.pool == nil {
 		return l.lazy.done
@@ -84,6 +84,7 @@ func (c *Client) Lane() *Lane {
 // distributes IDs that differ only in a numeric suffix.
 func (c *Client) LaneOf(id string) *Lane { return c.laneOf(id, MaxLanes) }
 
+// laneOf is LaneOf, but opens connections only on a pool's first limit lanes.
 func (c *Client) laneOf(id string, limit int) *Lane {
 	if c.pool != nil {
 		return &Lane{c: c, pool: c.pool, sender: sender{id: id}, limit: limit}

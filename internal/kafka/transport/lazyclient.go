@@ -25,22 +25,22 @@ type lazyClient struct {
 
 	// leavesSeed resets the seeds to the user's after discovery, which closes the connection to the seed.
 	leavesSeed bool
-	via        []string // if any, discovery asks these brokers in order, and not the user's seeds
+	via        []string // addresses that discovery tries in order instead of the user's seeds, if any
 
 	closing sync.Once
 
 	brokers     sync.Map      // node ID to *kgo.Broker, which kgo would allocate for each request
 	firstBroker uint32        // starting index of the broker rotation
 	skips       atomic.Uint32 // number of nextBroker calls
-	refreshing  atomic.Bool
-	connecting  atomic.Bool // Lane.Connect was called
-	discovered  atomic.Bool // the kgo client knows the brokers' addresses
+	refreshing  atomic.Bool   // refreshBrokers is reloading the addresses
+	connecting  atomic.Bool   // Lane.Connect was called
+	discovered  atomic.Bool   // the kgo client knows the brokers' addresses
 
 	mu          sync.Mutex // guards what follows
 	cl          *kgo.Client
 	closed      bool
 	discovering chan struct{} // closed when discoverNow has returned; nil if it is not running
-	discoverErr error         // of the last discoverNow
+	discoverErr error         // result of the last discoverNow
 }
 
 func newLazyClient(c *Client, opts ...kgo.Opt) *lazyClient {
@@ -133,6 +133,7 @@ func (lc *lazyClient) discoveryError() error {
 	return lc.discoverErr
 }
 
+// discoverNow sends Metadata so that cl learns the brokers' addresses, unless it knows them already.
 func (lc *lazyClient) discoverNow(cl *kgo.Client) error {
 	if len(cl.DiscoveredBrokers()) > 0 {
 		if lc.leavesSeed {
@@ -161,6 +162,7 @@ func (lc *lazyClient) discoverNow(cl *kgo.Client) error {
 	return err
 }
 
+// restoreSeeds resets the seeds of cl to the user's: see leavesSeed.
 func (lc *lazyClient) restoreSeeds(cl *kgo.Client) {
 	_ = cl.UpdateSeedBrokers(value[[]string](lc.c.lookupClient, kgo.SeedBrokers, nil)...) // kgo has parsed them before
 }
@@ -193,9 +195,11 @@ func (lc *lazyClient) broker(cl *kgo.Client, node int32) *kgo.Broker {
 		}
 		return b.(*kgo.Broker)
 	}
-	all, skips := cl.DiscoveredBrokers(), lc.skips.Load()
+	all := cl.DiscoveredBrokers()
+	skips := lc.skips.Load()
 	n := uint32(len(all))
-	if skips%(n+1) < n {
+	isSeedsTurn := skips%(n+1) == n
+	if !isSeedsTurn {
 		return all[(lc.firstBroker+skips)%n]
 	}
 	seeds := cl.SeedBrokers()

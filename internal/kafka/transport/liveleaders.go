@@ -23,6 +23,7 @@ type produceTimes struct {
 	at map[int32]time.Time
 }
 
+// note records the result of a Produce to node. A failure erases the time of the last response.
 func (t *produceTimes) note(node int32, responded bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -42,7 +43,9 @@ func (t *produceTimes) note(node int32, responded bool) {
 //
 // A mistake lasts until a follower takes over, so a partition without followers is never trusted.
 func (c *Client) TrustsLeader(node int32, topic string, partition int32) bool {
-	if t := c.CachedTopic(topic); t == nil || int(partition) >= len(t.Partitions) || t.Partitions[partition].HasOneReplica {
+	cached := c.CachedTopic(topic)
+	isKnown := cached != nil && int(partition) < len(cached.Partitions)
+	if !isKnown || cached.Partitions[partition].HasOneReplica {
 		return false
 	}
 	t := &c.produceTimes
@@ -63,7 +66,11 @@ func (c *Client) LedBy(ctx context.Context, node int32, partitions map[string][]
 		defer cancel()
 		led <- c.probeLeader(bounded, node, partitions, func() bool { return ctx.Err() != nil })
 	}
-	if ctx.Err() != nil || !c.spawn(probe) {
+	if ctx.Err() != nil {
+		return nil
+	}
+	running := c.spawn(probe)
+	if !running {
 		return nil
 	}
 	select {
@@ -74,6 +81,8 @@ func (c *Client) LedBy(ctx context.Context, node int32, partitions map[string][]
 	}
 }
 
+// probeLeader sends the ListOffsets of LedBy, and returns the partitions that have no error. It starts
+// a refresh of the topics for which the broker has rejected a partition.
 func (c *Client) probeLeader(ctx context.Context, node int32, partitions map[string][]int32, isAbandoned func() bool) map[string][]int32 {
 	req := request.ListOffsets(request.Latest, request.ReadUncommitted, request.Topics(partitions)...)
 	for _, rt := range req.Topics {

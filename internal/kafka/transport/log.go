@@ -90,7 +90,7 @@ func (w *Warnings) Level(kind string) kgo.LogLevel {
 const (
 	// LongWait is how long an operation may keep failing before it is logged.
 	LongWait     = 5 * time.Second
-	waitLogEvery = time.Minute // after the first line
+	waitLogEvery = time.Minute // time between two warnings about one wait
 )
 
 // WaitLog logs long waits. After LongWait, and then once a minute, it logs a warning with
@@ -101,8 +101,8 @@ type WaitLog struct {
 	what    string
 	began   time.Time
 	next    time.Time // when the next line is due
-	logged  bool
-	keyvals []any // of the last line
+	logged  bool      // a warning was logged for this wait
+	keyvals []any     // fields of the last warning
 }
 
 // NewWaitLog returns a WaitLog for a wait that begins now. what completes the log line "still

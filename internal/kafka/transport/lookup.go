@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	maxLookups    = 1000 // IDs in one FindCoordinator
+	maxLookups    = 1000 // maximum number of IDs in one request
 	singleLookups = 16   // concurrent requests if the broker does not support batching
 	manyLookups   = 4    // first version of FindCoordinator that supports batching
 )

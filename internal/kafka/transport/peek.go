@@ -24,6 +24,7 @@ func peek[T any](opts []kgo.Opt, option any) (v T, err error) {
 	return v, err
 }
 
+// peeker is a hook that reads from a new client, and then ends the goroutine that is creating it.
 type peeker func(*kgo.Client)
 
 func (read peeker) OnNewClient(cl *kgo.Client) {

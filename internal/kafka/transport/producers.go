@@ -31,6 +31,7 @@ func (c *Client) OpenTransactionStart(ctx context.Context, leader int32, topic s
 	return openStartOf(producers, producerID), res
 }
 
+// openStartOf returns the first offset of a producer's open transaction, or -1.
 func openStartOf(producers []Producer, producerID int64) int64 {
 	for i := range producers {
 		if producers[i].ProducerID == producerID {

@@ -9,11 +9,11 @@ import (
 // attempts.
 type retrier struct {
 	c       *Client
-	key     int16 // of the request
+	key     int16 // API key of the request
 	attempt int
 	streak  streak
 	wait    WaitLog
-	last    error // of the last attempt
+	last    error // error of the last attempt that was to be retried
 }
 
 // newRetrier returns a retrier for one lookup. what completes the log line "still waiting

@@ -8,8 +8,8 @@ import (
 
 // Row is one line of the retry table.
 type Row struct {
-	Key          int16  // of the request
-	Code         int16  // of the response; 0 if Rest
+	Key          int16  // API key of the request
+	Code         int16  // error code of the response; 0 if Rest
 	Rest         bool   // catch-all for the request's unlisted codes
 	Class        Class  // how to handle the response
 	MaybeApplied bool   // the request may have been applied despite the error

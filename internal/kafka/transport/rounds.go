@@ -28,11 +28,11 @@ func (a item) compare(b item) int {
 
 // round is one request. result and err may be read once done is closed.
 type round[K, V any] struct {
-	send    func(context.Context, K, []item) (V, error) // of its first caller
-	items   []item                                      // of all its callers; see batch
+	send    func(context.Context, K, []item) (V, error) // supplied by the round's first caller
+	items   []item                                      // items of all the round's callers; see batch
 	ctx     context.Context                             // canceled when the last caller leaves
 	cancel  context.CancelFunc
-	callers int
+	callers int // number of callers that have joined and not left early
 	done    chan struct{}
 	result  V
 	err     error
@@ -65,7 +65,10 @@ func (rs *rounds[K, V]) join(c *Client, key K, it item, send func(context.Contex
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	r, running := rs.next[key]
-	if !running && !c.spawn(func() { rs.run(key) }) {
+	if !running {
+		running = c.spawn(func() { rs.run(key) })
+	}
+	if !running {
 		return nil
 	}
 	if r == nil {
@@ -98,6 +101,7 @@ func (rs *rounds[K, V]) leave(key K, r *round[K, V]) {
 	}
 }
 
+// run sends the rounds of a key one after the other, until no caller waits.
 func (rs *rounds[K, V]) run(key K) {
 	for r := rs.take(key); r != nil; r = rs.take(key) {
 		r.result, r.err = r.send(r.ctx, key, r.items)

@@ -55,12 +55,14 @@ func Settings(cl *kgo.Client) []kgo.Opt {
 	return opts
 }
 
+// read appends to opts an option that copies the setting key of cl, if its type is T.
 func read[T any](cl *kgo.Client, opts *[]kgo.Opt, key any, build func(T) kgo.Opt) {
 	if v, ok := cl.OptValue(key).(T); ok {
 		*opts = append(*opts, build(v))
 	}
 }
 
+// readSwitch is like read for an option without arguments, which it appends if cl has it enabled.
 func readSwitch(cl *kgo.Client, opts *[]kgo.Opt, key any, build func() kgo.Opt) {
 	if on, ok := cl.OptValue(key).(bool); ok && on {
 		*opts = append(*opts, build())

@@ -20,7 +20,7 @@ type knownRelease struct {
 	versions *kversion.Versions
 }
 
-// knownReleases returns those that franz-go knows, oldest first.
+// knownReleases returns the releases that franz-go knows, oldest first.
 var knownReleases = sync.OnceValue(func() (all []knownRelease) {
 	for _, name := range slices.Backward(kversion.VersionStrings()) {
 		all = append(all, knownRelease{strings.TrimPrefix(name, "v"), kversion.FromString(name)})

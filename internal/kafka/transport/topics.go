@@ -15,16 +15,16 @@ type Topic struct {
 	Name       string
 	ID         [16]byte // zero: the cluster has no topic IDs
 	Partitions []Partition
-	Err        error // of the topic, such as kerr.UnknownTopicOrPartition
-	At         time.Time
+	Err        error     // error of the whole topic, such as kerr.UnknownTopicOrPartition
+	At         time.Time // when the Metadata response was read
 }
 
 // Partition is one partition of a Topic.
 type Partition struct {
 	Leader        int32 // -1: none
 	LeaderEpoch   int32 // -1: unknown
-	InSync        bool  // all of its replicas are
-	LacksMajority bool  // at most half of them are
+	InSync        bool  // all replicas are in sync
+	LacksMajority bool  // at most half of the replicas are in sync
 	HasOneReplica bool
 	Err           error
 }
@@ -39,20 +39,20 @@ type topicCache struct {
 
 	outages outages
 
-	entries sync.Map // of *topicEntry by name; writes are under mu
+	entries sync.Map // topic name to *topicEntry; writes are under mu
 
-	mu      sync.Mutex // guards what follows
-	next    *topicLoad // the next request; nil: none
-	loading bool
-	lastErr error // of the last request
-	timer   *time.Timer
+	mu      sync.Mutex  // guards what follows
+	next    *topicLoad  // the next request; nil: none
+	loading bool        // the goroutine of run is active
+	lastErr error       // error of the last request
+	timer   *time.Timer // starts the next background refresh; nil if none is scheduled
 	stopped bool
 }
 
 // topicEntry is a topic in use.
 type topicEntry struct {
 	topic atomic.Pointer[Topic]
-	used  atomic.Bool // since the last background refresh
+	used  atomic.Bool // the topic was used since the last background refresh
 
 	// Guarded by the cache's mutex:
 	requestedAt    time.Time // when the last request for it was sent
@@ -123,7 +123,8 @@ func (c *Client) LeaderHint(topic string, partition, leader, epoch int32) {
 		return
 	}
 	t := e.topic.Load()
-	if t == nil || int(partition) >= len(t.Partitions) || epoch <= t.Partitions[partition].LeaderEpoch {
+	isKnown := t != nil && int(partition) < len(t.Partitions)
+	if !isKnown || epoch <= t.Partitions[partition].LeaderEpoch {
 		return
 	}
 	with := *t
@@ -140,7 +141,9 @@ const maxStaleResponses = 5
 // broker may lag behind others.
 func (e *topicEntry) update(t *Topic) {
 	isStale := false
-	if cached := e.topic.Load(); cached != nil && cached.ID == t.ID && t.ID != ([16]byte{}) {
+	cached := e.topic.Load()
+	isSameTopic := cached != nil && cached.ID == t.ID && t.ID != ([16]byte{}) // and not a recreated one
+	if isSameTopic {
 		for i := range min(len(cached.Partitions), len(t.Partitions)) {
 			epoch := t.Partitions[i].LeaderEpoch // -1: the partition has no leader now
 			hasOlderLeader := epoch >= 0 && epoch < cached.Partitions[i].LeaderEpoch

@@ -15,6 +15,7 @@ type turns struct {
 	byID map[string]*turn
 }
 
+// turn is the right to initialize one transactional ID.
 type turn struct {
 	slot  chan struct{} // full while a session has the turn
 	users int           // sessions that have it or wait for it, and takeovers that may still arrive
@@ -59,7 +60,7 @@ type LateTakeovers struct {
 	until    time.Time
 }
 
-// Timeouts returns their transaction timeouts in milliseconds, or nil once they are no longer expected.
+// Timeouts returns the requests' transaction timeouts in milliseconds, or nil once they are no longer expected.
 func (l LateTakeovers) Timeouts() []int32 {
 	if time.Now().After(l.until) {
 		return nil
@@ -79,13 +80,15 @@ func (c *Client) RecordLateTakeover(id string, timeoutMillis int32) {
 	time.AfterFunc(lateArrivalLimit, func() { c.turns.leave(id, t) })
 }
 
-// LateTakeovers returns those that have been recorded for an ID, by any session. The caller must have the turn.
+// LateTakeovers returns the late takeovers that any session has recorded for an ID. The caller must
+// have the turn.
 func (c *Client) LateTakeovers(id string) LateTakeovers {
 	c.turns.mu.Lock()
 	defer c.turns.mu.Unlock()
 	return c.turns.byID[id].late
 }
 
+// join returns the turn of an ID, which it creates if necessary. The caller must call leave.
 func (ts *turns) join(id string) *turn {
 	ts.mu.Lock()
 	defer ts.mu.Unlock()

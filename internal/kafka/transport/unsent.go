@@ -57,7 +57,10 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 // which case a retry cannot help.
 func IsHandshakeError(err error) bool {
 	var code *kerr.Error
-	return untrusted(err) || errors.As(err, &code) && Classify(keyAPIVersions, code.Code) == ClassDenied
+	if untrusted(err) {
+		return true
+	}
+	return errors.As(err, &code) && Classify(keyAPIVersions, code.Code) == ClassDenied
 }
 
 // untrusted reports whether a connection failed because one side rejected the other's

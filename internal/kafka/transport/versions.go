@@ -19,10 +19,10 @@ import (
 // NodeVersions holds the request versions and finalized features that a broker advertised.
 // It is immutable.
 type NodeVersions struct {
-	max      map[int16]int16
-	caps     *kversion.Versions // nil: none
-	features map[string]int16
-	release  int16 // the highest metadata.version of the broker's binary; 0: not reported
+	max      map[int16]int16    // the broker's highest version by API key
+	caps     *kversion.Versions // the lanes' version caps; nil: none
+	features map[string]int16   // finalized level by feature name
+	release  int16              // the highest metadata.version of the broker's binary; 0: not reported
 }
 
 // MaxVersion returns the highest version of a request that the broker has and the user's
@@ -66,10 +66,11 @@ type versionCache struct {
 	seenUpdates uint64
 }
 
+// nodeEntry is the cache entry of one node.
 type nodeEntry struct {
-	drops   int // counts invalidations; a response that predates one is not cached
-	v       *NodeVersions
-	at      time.Time
+	drops   int              // counts invalidations; a response that predates one is not cached
+	v       *NodeVersions    // nil if no response is cached
+	at      time.Time        // when v was stored
 	request *versionsRequest // nil if none is in flight
 }
 
@@ -82,8 +83,12 @@ type versionsRequest struct {
 }
 
 // drop invalidates the cached response, and keeps one in flight from being cached.
-func (e *nodeEntry) drop() { e.drops, e.v = e.drops+1, nil }
+func (e *nodeEntry) drop() {
+	e.drops++
+	e.v = nil
+}
 
+// entry returns the entry of a node, and creates it if necessary. The cache's mu is held.
 func (vc *versionCache) entry(node int32) *nodeEntry {
 	e := vc.nodes[node]
 	if e == nil {
@@ -112,6 +117,7 @@ func (c *Client) WatchFeatureUpdates(count func() uint64) {
 	c.versions.updates = count
 }
 
+// dropIfUpdatedLocked invalidates all entries if the count of WatchFeatureUpdates has changed.
 func (vc *versionCache) dropIfUpdatedLocked() {
 	if vc.updates == nil {
 		return
@@ -133,6 +139,7 @@ func (c *Client) NodeVersions(ctx context.Context, node int32, fresh bool) (*Nod
 	return c.versions.get(ctx, node, ageLimit(fresh))
 }
 
+// ageLimit returns the maximum age of cached versions, which is 0 if the caller needs fresh ones.
 func ageLimit(fresh bool) time.Duration {
 	if fresh {
 		return 0
