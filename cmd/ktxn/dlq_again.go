@@ -20,7 +20,13 @@ func (r *replay) sendStrandedAgain(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	search := strandedSearch{a: r.a, c: r.c, state: r.state, groups: groups, to: r.opts.to, from: r.opts.from, successor: r.opts.group, skipsUnreadable: r.opts.from == ""}
+	search := strandedSearch{
+		a: r.a, c: r.c, state: r.state, groups: groups,
+		to:              r.opts.to,
+		from:            r.opts.from,
+		successor:       r.opts.group,
+		skipsUnreadable: r.opts.from == "",
+	}
 	topics, err := search.run(ctx)
 	if err != nil {
 		return err
@@ -70,7 +76,8 @@ func (r *replay) checkSuccessor(ctx context.Context, topic string) error {
 	}
 }
 
-// sendCopies reads the copies a second time, so that the search need not keep their contents.
+// sendCopies sends a topic's stranded copies again, for --group. It fetches them a second time, so that the
+// search need not keep their contents.
 func (r *replay) sendCopies(ctx context.Context, t strandedTopic) error {
 	for left := t.copies; len(left) > 0; {
 		records, next, err := t.Fetch(ctx, left[0].Partition, left[0].Offset)
@@ -78,15 +85,19 @@ func (r *replay) sendCopies(ctx context.Context, t strandedTopic) error {
 			return err
 		}
 		var steps []replayStep
-		for partition := left[0].Partition; len(left) > 0 && left[0].Partition == partition && left[0].Offset < next; left = left[1:] {
-			at, isFound := slices.BinarySearchFunc(records, left[0].Offset, func(r *kgo.Record, offset int64) int { return int(r.Offset - offset) })
+		partition := left[0].Partition
+		isFetched := func(c *dlq.Copy) bool { return c.Partition == partition && c.Offset < next }
+		for len(left) > 0 && isFetched(left[0]) {
+			stranded := left[0]
+			left = left[1:]
+			at, isFound := slices.BinarySearchFunc(records, stranded.Offset, func(r *kgo.Record, offset int64) int { return int(r.Offset - offset) })
 			if !isFound {
-				return fmt.Errorf("offset %d in partition %d of topic %q was deleted meanwhile, so run the command again", left[0].Offset, partition, t.Name)
+				return fmt.Errorf("offset %d in partition %d of topic %q was deleted meanwhile, so run the command again", stranded.Offset, partition, t.Name)
 			}
-			if r.opts.skip[left[0].Letter] {
-				r.notef("Not sending dead letter %s again: %v.", left[0].Letter, errListedInSkip)
+			if r.opts.skip[stranded.Letter] {
+				r.notef("Not sending dead letter %s again: %v.", stranded.Letter, errListedInSkip)
 			} else {
-				step := r.stepAgain(left[0], records[at])
+				step := r.stepAgain(stranded, records[at])
 				r.sent.AddCopy(step.again, step.Place())
 				steps = append(steps, step)
 			}
@@ -98,15 +109,18 @@ func (r *replay) sendCopies(ctx context.Context, t strandedTopic) error {
 	return nil
 }
 
+// stepAgain returns the step that sends a stranded copy again, tagged for --group. copied is the copy's record.
 func (r *replay) stepAgain(c *dlq.Copy, copied *kgo.Record) replayStep {
 	letter := &kgo.Record{Topic: r.state.letters.Name, Partition: c.Letter.Partition, Offset: c.Letter.Offset}
 	return replayStep{Letter: dlq.Letter{Record: letter, SourceTopic: c.SourceTopic}, again: dlq.Readdress(copied, r.opts.group, r.opts.keepTimestamps)}
 }
 
-// commitAgain commits steps up to --limit. They have no position to move.
+// commitAgain commits the steps of stranded letters, and returns errReplayLimit if --limit leaves some out.
+// It stores no position, because the position has already passed these letters.
 func (r *replay) commitAgain(ctx context.Context, steps []replayStep) (stop error) {
 	if room := r.opts.limit - r.result.Replayed; r.opts.limit > 0 && uint64(len(steps)) > room {
-		steps, stop = steps[:room], errReplayLimit
+		steps = steps[:room]
+		stop = errReplayLimit
 	}
 	if len(steps) == 0 {
 		return stop

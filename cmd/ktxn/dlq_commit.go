@@ -48,7 +48,8 @@ func (r *replay) takeOver(ctx context.Context) error {
 		return explainReplayFailure(err)
 	}
 	if err := query.RetryWithFreshMetadata(ctx, door.Of(r.c.nc), name, func() (bool, error) {
-		if r.state, err = readReplayState(ctx, r.c, topic); err == nil && !r.state.hasTopic {
+		r.state, err = readReplayState(ctx, r.c, topic)
+		if err == nil && !r.state.hasTopic {
 			return true, fmt.Errorf("a broker does not know topic %q", name)
 		}
 		return false, err
@@ -83,18 +84,22 @@ func (r *replay) commitSteps(ctx context.Context, partition int32, steps []repla
 	})
 }
 
-// commitInBatches calls commit for each transaction's steps, and at least once. If a broker rejects a record, it
-// commits those before it, which it finds by bisection.
+// commitInBatches splits steps into transactions and calls commit for each, at least once even without steps.
+// If a broker rejects a record, the batch is halved until that record is alone, so the steps before it are committed.
 func (r *replay) commitInBatches(steps []replayStep, commit func(batch, rest []replayStep) error) error {
 	const maxLostMarkers = 3
-	for size, lostMarkers := replayTxnRecords, 0; ; {
+	size := replayTxnRecords
+	lostMarkers := 0
+	for {
 		batch := firstReplaySteps(steps, size)
 		err := commit(batch, steps[len(batch):])
 		_, isRejected := errors.AsType[recordRejectedError](err)
 		switch {
 		case err == nil:
 			r.count(batch)
-			if steps, size = steps[len(batch):], min(2*size, replayTxnRecords); len(steps) == 0 {
+			steps = steps[len(batch):]
+			size = min(2*size, replayTxnRecords)
+			if len(steps) == 0 {
 				return nil
 			}
 		case isRejected && len(batch) > 1:
@@ -113,13 +118,16 @@ func (r *replay) commitInBatches(steps []replayStep, commit func(batch, rest []r
 func firstReplaySteps(steps []replayStep, n int) []replayStep {
 	bytes := 0
 	for i, step := range steps {
-		if bytes += step.size(); i == n || i > 0 && bytes > replayTxnBytes {
+		bytes += step.size()
+		isTooLarge := i > 0 && bytes > replayTxnBytes
+		if i == n || isTooLarge {
 			return steps[:i]
 		}
 	}
 	return steps
 }
 
+// count adds committed steps to the run's result.
 func (r *replay) count(committed []replayStep) {
 	for _, step := range committed {
 		if !step.isLetter() {
@@ -154,7 +162,8 @@ func (r *replay) transact(ctx context.Context, steps []replayStep, alsoWrite fun
 	}
 	if err == nil {
 		r.noteSkips("Skipping", steps) // before the commit, so that a kill cannot hide a skip
-		if err = r.out.Commit(ctx); err == nil || !txnsession.IsAbortable(err) {
+		err = r.out.Commit(ctx)
+		if err == nil || !txnsession.IsAbortable(err) {
 			return err
 		}
 	}
@@ -164,6 +173,7 @@ func (r *replay) transact(ctx context.Context, steps []replayStep, alsoWrite fun
 	return cmp.Or(r.out.Abort(ctx), err) // only the abort tells whether a Produce was fenced
 }
 
+// produce writes the records of the steps that are not skipped, and waits for the brokers' responses.
 func (r *replay) produce(ctx context.Context, steps []replayStep) error {
 	var records []*kgo.Record
 	for _, step := range steps {
@@ -184,6 +194,7 @@ func (r *replay) produce(ctx context.Context, steps []replayStep) error {
 	return err
 }
 
+// storePosition adds a partition's position to the open transaction, both in the position topic and as a group offset.
 func (r *replay) storePosition(ctx context.Context, partition int32, position int64) error {
 	letters := r.state.letters
 	stored, err := positionRecord(letters, partition, position)

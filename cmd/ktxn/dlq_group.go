@@ -36,7 +36,8 @@ func (r *replay) findGroups(ctx context.Context) (_ *dlq.Groups, err error) {
 // needs the record passes over it. Without one, the groups that have processed it do so again. If neither
 // is safe, the operator decides.
 func (r *replay) chooseGroup(d *replayDestination, l dlq.Letter) (string, error) {
-	owner, chosen := r.groups.OwnerOf(l), r.opts.group
+	owner := r.groups.OwnerOf(l)
+	chosen := r.opts.group
 	group := cmp.Or(chosen, owner)
 	switch {
 	case r.opts.allGroups:
@@ -74,7 +75,9 @@ func (d *replayDestination) notAReader(chosen string) error {
 func (d *replayDestination) checkUntagged(owner string, source dlq.Readers) error {
 	const choices = "add --group with the one that needs the record, or --all-groups if each may process it again"
 	ofSource := source.Except(owner)
-	switch readers := slices.DeleteFunc(d.readers.Except(owner), func(name string) bool { return !slices.Contains(ofSource, name) }); {
+	// readers holds the other groups that read both the source and d.
+	readers := slices.DeleteFunc(d.readers.Except(owner), func(name string) bool { return !slices.Contains(ofSource, name) })
+	switch {
 	case owner != "" && len(readers) > 0:
 		return replayChoicef("its group %q is not known to read topic %q, which is read by %s; %s", clipHeader(owner, letterCellBytes), d.name, replayGroupList(readers), choices)
 	case len(readers) > 1:

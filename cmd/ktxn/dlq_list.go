@@ -64,9 +64,12 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 		return err
 	}
 	state, err := readReplayState(ctx, c, topic)
-	if denied := err; !flags.pending && !flags.stranded && isDLQDenial(err) {
+	needsPositions := flags.pending || flags.stranded
+	if !needsPositions && isDLQDenial(err) {
+		denied := err
 		state = new(replayState) // without positions
-		if state.letters, err = query.TakeSnapshot(ctx, door.Of(c.nc), topic); err == nil {
+		state.letters, err = query.TakeSnapshot(ctx, door.Of(c.nc), topic)
+		if err == nil {
 			a.notef("Cannot tell which dead letters are pending: %v", denied)
 		}
 	}
@@ -79,7 +82,8 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 	}
 	var only map[dlq.Place]bool
 	if flags.stranded {
-		if only, err = a.findStrandedLetters(ctx, c, state); err != nil {
+		only, err = a.findStrandedLetters(ctx, c, state)
+		if err != nil {
 			return err
 		}
 	}
@@ -109,10 +113,12 @@ func (a *app) listDeadLetters(ctx context.Context, topic string, flags dlqListFl
 
 type letterCounts struct{ listed, pending, withoutRecord, notLetters int }
 
-// feedLetterListing lists only the letters at the given places, unless only is nil.
+// feedLetterListing reads the dead letters, adds them to listing and flushes it. If only is not nil, the letters
+// at other places are left out.
 func feedLetterListing(ctx context.Context, listing letterListing, state *replayState, onlyPending bool, only map[dlq.Place]bool) (counts letterCounts, _ error) {
 	for i, p := range state.letters.Partitions {
-		from, position := p.Start, state.next(int32(i))
+		from := p.Start
+		position := state.next(int32(i))
 		if onlyPending {
 			from = position
 		}
@@ -133,7 +139,8 @@ func feedLetterListing(ctx context.Context, listing letterListing, state *replay
 				if state.positions != nil {
 					isPending = new(r.Offset >= position)
 				}
-				if counts.listed++; r.Offset >= position {
+				counts.listed++
+				if r.Offset >= position {
 					counts.pending++
 				}
 				if err := listing.add(letter, isPending); err != nil {
@@ -150,7 +157,7 @@ func feedLetterListing(ctx context.Context, listing letterListing, state *replay
 
 // causeRow summarizes the dead letters with one cause.
 type causeRow struct {
-	Cause        string    `json:"cause"` // of the example
+	Cause        string    `json:"cause"` // Cause is the text of the letter at Example.
 	Count        int64     `json:"count"`
 	Pending      *int64    `json:"pending"`
 	SourceTopics []string  `json:"source_topics"`
@@ -159,9 +166,10 @@ type causeRow struct {
 	Example      dlq.Place `json:"example"`
 }
 
+// causeListing prints one row for each cause.
 type causeListing struct {
 	a      *app
-	causes map[string]*causeRow // by causePattern
+	causes map[string]*causeRow // The key of causes is the causePattern.
 }
 
 // variableText matches a UUID, or a run of words with digits, such as 17, -1.5s, 10.0.0.1:80 or 0xc01f.
@@ -171,10 +179,12 @@ var variableText = regexp.MustCompile(`[[:xdigit:]]{8}(-[[:xdigit:]]{4}){3}-[[:x
 func causePattern(cause string) string { return variableText.ReplaceAllLiteralString(cause, "#") }
 
 func (l *causeListing) add(d dlq.Letter, isPending *bool) error {
-	cause, at := clipHeader(d.Cause(), maxCauseBytes), d.Timestamp.UTC()
+	cause := clipHeader(d.Cause(), maxCauseBytes)
+	at := d.Timestamp.UTC()
 	pattern := causePattern(cause)
 	if l.causes[pattern] == nil && len(l.causes) >= maxCauses {
-		cause, pattern = "(other causes)", "0"
+		cause = "(other causes)"
+		pattern = "0" // no real pattern has a digit
 	}
 	row := l.causes[pattern]
 	if row == nil {
@@ -184,7 +194,8 @@ func (l *causeListing) add(d dlq.Letter, isPending *bool) error {
 		}
 		l.causes[pattern] = row
 	}
-	if row.Count++; isPending != nil && *isPending {
+	row.Count++
+	if isPending != nil && *isPending {
 		*row.Pending++
 	}
 	if at.Before(row.First) {
@@ -194,7 +205,9 @@ func (l *causeListing) add(d dlq.Letter, isPending *bool) error {
 		row.Last = at
 	}
 	source := clipHeader(d.SourceTopic, request.MaxTopicLen)
-	if i, found := slices.BinarySearch(row.SourceTopics, source); !found && source != "" && len(row.SourceTopics) < maxCauseSources {
+	i, found := slices.BinarySearch(row.SourceTopics, source)
+	isNewSource := !found && source != ""
+	if isNewSource && len(row.SourceTopics) < maxCauseSources {
 		row.SourceTopics = slices.Insert(row.SourceTopics, i, source)
 	}
 	return nil
@@ -266,7 +279,18 @@ type recordListing struct {
 }
 
 func (l *recordListing) add(d dlq.Letter, isPending *bool) error {
-	r := letterRow{d.Place(), d.Timestamp.UTC(), isPending, d.SourceTopic, d.SourcePartition, d.SourceOffset, cmp.Or(d.Group, d.Connector()), string(d.Key), d.Cause(), d.LacksRecord()}
+	r := letterRow{
+		Place:           d.Place(),
+		Time:            d.Timestamp.UTC(),
+		Pending:         isPending,
+		SourceTopic:     d.SourceTopic,
+		SourcePartition: d.SourcePartition,
+		SourceOffset:    d.SourceOffset,
+		Group:           cmp.Or(d.Group, d.Connector()),
+		Key:             string(d.Key),
+		Cause:           d.Cause(),
+		LacksRecord:     d.LacksRecord(),
+	}
 	if l.a.format == formatJSON {
 		return printJSON(l.a.stdout, r)
 	}
@@ -286,7 +310,8 @@ func (l *recordListing) add(d dlq.Letter, isPending *bool) error {
 
 func (l *recordListing) flush() error {
 	page := l.page
-	if l.page = nil; len(page) == 0 {
+	l.page = nil
+	if len(page) == 0 {
 		return nil
 	}
 	return printTable(l.a, page, []string{"RECORD", "PENDING", "CAUSE", "AGE", "KEY", "GROUP", "SOURCE"}, slices.Clone)

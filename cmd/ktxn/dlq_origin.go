@@ -67,7 +67,8 @@ func (s *sourceRecords) find(ctx context.Context, c *cluster, l dlq.Letter) (*kg
 // fetch reads the source partition of l from its source offset.
 func (s *sourceRecords) fetch(ctx context.Context, c *cluster, l dlq.Letter) (err error) {
 	if s.topic == nil || s.topic.Name != l.SourceTopic {
-		if s.topic, err = query.TakeSnapshot(ctx, door.Of(c.nc), l.SourceTopic); err != nil {
+		s.topic, err = query.TakeSnapshot(ctx, door.Of(c.nc), l.SourceTopic)
+		if err != nil {
 			return err
 		}
 	}

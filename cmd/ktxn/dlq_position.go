@@ -52,8 +52,8 @@ func replayName(topic string) string {
 // storedPosition is the value of a record in the position topic. The key is the partition in decimal.
 type storedPosition struct {
 	Version int    `json:"version"`
-	TopicID string `json:"topic_id"` // a recreated topic starts over
-	Offset  int64  `json:"offset"`   // the next to replay
+	TopicID string `json:"topic_id"` // TopicID identifies the dead-letter topic, so that a recreated one starts over.
+	Offset  int64  `json:"offset"`   // Offset is the next offset to replay.
 }
 
 const storedPositionVersion = 1
@@ -70,8 +70,10 @@ type replayState struct {
 	letters *query.Snapshot
 	// positions has the next offset to replay in the partitions that were replayed before.
 	positions map[int32]int64
-	// hasTopic reports whether the position topic exists, and isOpen whether it has an open transaction.
-	hasTopic, isOpen bool
+	// hasTopic reports whether the position topic exists.
+	hasTopic bool
+	// isOpen reports whether the position topic has an open transaction.
+	isOpen bool
 }
 
 // next returns the offset at which the replay of a partition continues.
@@ -132,8 +134,10 @@ func isDLQDenial(err error) bool {
 	return errors.Is(err, kerr.TopicAuthorizationFailed) || errors.Is(err, kerr.GroupAuthorizationFailed)
 }
 
+// readReplayState takes a snapshot of a dead-letter topic, and reads the replay's position in each partition.
 func readReplayState(ctx context.Context, c *cluster, topic string) (*replayState, error) {
-	s, name := &replayState{positions: make(map[int32]int64)}, replayName(topic)
+	s := &replayState{positions: make(map[int32]int64)}
+	name := replayName(topic)
 	stored, err := s.readStored(ctx, c, name)
 	if err != nil {
 		return nil, err
@@ -141,8 +145,9 @@ func readReplayState(ctx context.Context, c *cluster, topic string) (*replayStat
 	if err := s.readGroupOffsets(ctx, c, topic); err != nil {
 		return nil, err
 	}
-	// Taken last, or a running replay could move the positions past it.
-	if s.letters, err = query.TakeSnapshot(ctx, door.Of(c.nc), topic); err != nil {
+	// The snapshot is taken last, or a running replay could move the positions past its end.
+	s.letters, err = query.TakeSnapshot(ctx, door.Of(c.nc), topic)
+	if err != nil {
 		return nil, err
 	}
 	for i, p := range s.letters.Partitions {
@@ -158,6 +163,7 @@ func readReplayState(ctx context.Context, c *cluster, topic string) (*replayStat
 	return s, nil
 }
 
+// readStored returns the latest position of each partition in the position topic. It also sets hasTopic and isOpen.
 func (s *replayState) readStored(ctx context.Context, c *cluster, name string) (map[int32]storedPosition, error) {
 	stored := make(map[int32]storedPosition)
 	topic, err := query.TakeSnapshot(ctx, door.Of(c.nc), name)
@@ -167,7 +173,8 @@ func (s *replayState) readStored(ctx context.Context, c *cluster, name string) (
 	if err != nil {
 		return nil, err
 	}
-	s.hasTopic, s.isOpen = true, topic.Partitions[0].IsHeld()
+	s.hasTopic = true
+	s.isOpen = topic.Partitions[0].IsHeld()
 	return stored, topic.Read(ctx, 0, topic.Partitions[0].Start, func(records []*kgo.Record, _ int64) error {
 		for _, r := range records {
 			var at storedPosition
@@ -181,6 +188,7 @@ func (s *replayState) readStored(ctx context.Context, c *cluster, name string) (
 	})
 }
 
+// readGroupOffsets sets the positions to the committed offsets of the replay's group.
 func (s *replayState) readGroupOffsets(ctx context.Context, c *cluster, topic string) error {
 	ctx, cancel := withDLQStepTimeout(ctx)
 	defer cancel()
@@ -208,7 +216,8 @@ func (s *replayState) readGroupOffsets(ctx context.Context, c *cluster, topic st
 func createPositionTopic(ctx context.Context, c *cluster, topic string) error {
 	ctx, cancel := withDLQStepTimeout(ctx)
 	defer cancel()
-	name, tc := replayName(topic), door.Of(c.nc)
+	name := replayName(topic)
+	tc := door.Of(c.nc)
 	described, err := c.adm.ListTopics(ctx, topic)
 	if err == nil {
 		replicas := int16(described[topic].Partitions.NumReplicas())

@@ -16,20 +16,23 @@ import (
 	"github.com/ktxn/ktxn/producer"
 )
 
+// replayOptions holds the flags of dlq replay. Their help texts are in dlqReplayCommand.
 type replayOptions struct {
 	changeFlags
 
-	limit          uint64 // 0: none
+	limit          uint64 // limit is the most dead letters to replay, or 0 for no limit.
 	skip           map[dlq.Place]bool
 	skipUnroutable bool
 	keepTimestamps bool
 
-	to                             string // empty: the source
-	group                          string
-	from                           string // the only group whose stranded letters are sent again
-	allGroups, reassign            bool
-	allowCompacted                 bool
-	partitionByKey, keepPartitions bool
+	to             string // to is the destination topic. If it is empty, each record returns to its source.
+	group          string // group is the group to tag the records for, instead of the one that failed to process them.
+	from           string // from, if set, is the only group whose stranded letters are sent again.
+	allGroups      bool
+	reassign       bool
+	allowCompacted bool
+	partitionByKey bool
+	keepPartitions bool
 }
 
 func (a *app) dlqReplayCommand() *cobra.Command {
@@ -128,17 +131,23 @@ type replay struct {
 	c     *cluster
 	opts  replayOptions
 	state *replayState
-	out   *producer.Producer // nil in a dry run
-	step  func()             // advances the progress bar by one offset
+	out   *producer.Producer // out is nil in a dry run, and if there is nothing to send.
+	step  func()             // step advances the progress bar by one offset.
 
-	groups       *dlq.Groups // nil until they are needed
+	// groups holds the cluster's groups. It is nil until findGroups is first called.
+	groups *dlq.Groups
+	// destinations caches what is known about each destination topic, by name.
 	destinations map[string]*replayDestination
-	chunk        int // counts the calls of plan
-	sent         dlq.Sent
-	sources      sourceRecords
-	result       replayResult
+	// chunk numbers the fetch of dead letters that is being planned, starting at 1.
+	chunk int
+	// sent remembers the records that this run sends, to detect a second letter for the same record and group.
+	sent    dlq.Sent
+	sources sourceRecords
+	result  replayResult
 
-	hasWarnedOfHeaders, hasWarnedOfOrigins bool
+	// These flags limit two warnings to once per run.
+	hasWarnedOfHeaders bool
+	hasWarnedOfOrigins bool
 }
 
 func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, opts replayOptions) error {
@@ -151,8 +160,10 @@ func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, o
 	if err := r.checkArguments(ctx); err != nil {
 		return err
 	}
-	if !opts.dryRun && (state.remaining() > 0 || r.sendsAgain()) {
-		if r.out, err = newReplayProducer(c, topic); err != nil {
+	mayHaveWork := state.remaining() > 0 || r.sendsAgain()
+	if !opts.dryRun && mayHaveWork {
+		r.out, err = newReplayProducer(c, topic)
+		if err != nil {
 			return err
 		}
 		defer r.out.Close(ctx)
@@ -187,24 +198,35 @@ func (a *app) replayDeadLetters(ctx context.Context, c *cluster, topic string, o
 func (r *replay) checkArguments(ctx context.Context) error {
 	letters := r.state.letters
 	for place := range r.opts.skip {
-		if int(place.Partition) >= len(letters.Partitions) || place.Offset >= letters.Partitions[place.Partition].End {
+		hasPartition := int(place.Partition) < len(letters.Partitions)
+		if !hasPartition || place.Offset >= letters.Partitions[place.Partition].End {
 			return exitf(exitUsage, "--skip: topic %q has no dead letter at %s", letters.Name, place)
 		}
 	}
 	if r.opts.to != "" {
-		if d, err := r.destination(ctx, r.opts.to); err != nil {
+		d, err := r.destination(ctx, r.opts.to)
+		if err != nil {
 			return err
-		} else if d.partitions == 0 {
+		}
+		if d.partitions == 0 {
 			return exitf(exitUsage, "--to: topic %q does not exist", r.opts.to)
 		}
 	}
-	if len(r.state.positions) > 0 { // it has had dead letters
+	if len(r.state.positions) > 0 { // an earlier replay has accepted the topic
 		return nil
 	}
+	return r.checkHasDeadLetters(ctx)
+}
+
+// checkHasDeadLetters fails if the topic has pending records, but none of them is a dead letter.
+func (r *replay) checkHasDeadLetters(ctx context.Context) error {
 	const many = 100_000
-	read, isFound := 0, false
+	letters := r.state.letters
+	read := 0
+	isFound := false
 	err := r.state.scan(ctx, dlq.Place{}, func(l dlq.Letter) bool {
-		if read++; read == many {
+		read++
+		if read == many {
 			r.notef("The first %d records of %s are not dead letters; reading the rest.", many, letters.Name)
 		}
 		isFound = l.IsDeadLetter()
@@ -260,19 +282,21 @@ func (s replayStep) name() string {
 	return "record " + s.Place().String()
 }
 
+// run replays the pending dead letters, one partition after another.
 func (r *replay) run(ctx context.Context) error {
 	for i := range r.state.letters.Partitions {
 		partition := int32(i)
-		if err := r.state.letters.Read(ctx, partition, r.state.next(partition), func(records []*kgo.Record, next int64) error {
+		err := r.state.letters.Read(ctx, partition, r.state.next(partition), func(records []*kgo.Record, next int64) error {
 			steps, stop := r.plan(ctx, records)
 			if stop != nil {
-				next = records[len(steps)].Offset
+				next = records[len(steps)].Offset // the position stays at the first record without a step
 			}
 			if err := r.commitSteps(ctx, partition, steps, next); err != nil {
 				return err
 			}
 			return stop
-		}); err != nil {
+		})
+		if err != nil {
 			return err
 		}
 	}
@@ -294,10 +318,11 @@ func (r *replay) plan(ctx context.Context, records []*kgo.Record) (steps []repla
 			err = r.prepare(ctx, &step)
 		}
 		isNeedless := errors.As(err, new(dlq.OutdatedError)) || errors.As(err, new(dlq.RepeatError))
+		isSkippedAsUnroutable := r.opts.skipUnroutable && errors.As(err, new(unroutableError))
 		switch {
 		case err == nil:
 			replayed++
-		case isListed, isNeedless, r.opts.skipUnroutable && errors.As(err, new(unroutableError)):
+		case isListed, isNeedless, isSkippedAsUnroutable:
 			step.skipReason = err
 		default:
 			return steps, r.explainStop(step, err)
@@ -309,14 +334,17 @@ func (r *replay) plan(ctx context.Context, records []*kgo.Record) (steps []repla
 
 // prepare makes a step ready to be sent, or returns the reason why it is not sent.
 func (r *replay) prepare(ctx context.Context, step *replayStep) (err error) {
-	if step.to, err = r.route(ctx, step.Letter); err != nil {
+	step.to, err = r.route(ctx, step.Letter)
+	if err != nil {
 		return err
 	}
-	if step.Letter, err = r.verifyOrigin(ctx, step.Letter); err != nil {
+	step.Letter, err = r.verifyOrigin(ctx, step.Letter)
+	if err != nil {
 		return err
 	}
 	owner := r.groups.OwnerOf(step.Letter)
-	if owner == "" { // two letters of one record may then be those of two groups
+	if owner == "" {
+		// The letter's group is unknown. A second letter for the same record may be another group's, so it is no repeat.
 		return nil
 	}
 	return r.sent.Add(step.Letter, cmp.Or(step.to.Group, owner))

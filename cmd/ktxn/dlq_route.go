@@ -32,10 +32,11 @@ func replayChoicef(format string, args ...any) error {
 	return replayChoiceError{fmt.Errorf(format, args...)}
 }
 
+// replayPolicy is the cleanup.policy of a destination topic.
 type replayPolicy int
 
 const (
-	replayPolicyHidden replayPolicy = iota // by a missing ACL
+	replayPolicyHidden replayPolicy = iota // The policy cannot be read without the DESCRIBE_CONFIGS ACL.
 	replayPolicyDelete
 	replayPolicyCompact
 )
@@ -43,16 +44,21 @@ const (
 // replayDestination is what a replay knows about a topic that it writes to.
 type replayDestination struct {
 	name       string
-	partitions int // 0 for a missing topic
+	partitions int // partitions is the number of partitions, or 0 if the topic does not exist.
 	policy     replayPolicy
 	readers    dlq.Readers
 
-	announced       map[string]bool // by group; "" is all groups
+	// announced holds the groups for which announce has run. The key "" stands for untagged records.
+	announced map[string]bool
+	// isGrowthChecked reports whether checkGrowth has run for the topic.
 	isGrowthChecked bool
-	latest          *dlq.Latest
+	// latest tracks the latest record of the pending letters' keys. It is nil until a compacted topic is read.
+	latest *dlq.Latest
+	// caughtUpInChunk is the value of replay.chunk when latest last caught up with the topic.
 	caughtUpInChunk int
 }
 
+// destination describes a topic, from the cache if possible. A missing topic is no error, but has no partitions.
 func (r *replay) destination(ctx context.Context, topic string) (*replayDestination, error) {
 	const maxCached = 10_000 // bounds the memory that invented topic names can take
 	if d := r.destinations[topic]; d != nil {
@@ -61,14 +67,16 @@ func (r *replay) destination(ctx context.Context, topic string) (*replayDestinat
 	d := &replayDestination{name: topic, announced: make(map[string]bool)}
 	switch t, err := query.ExistingTopic(ctx, door.Of(r.c.nc), topic); {
 	case err == nil:
-		if d.policy, err = r.cleanupPolicy(ctx, topic); err != nil {
+		d.policy, err = r.cleanupPolicy(ctx, topic)
+		if err != nil {
 			return nil, err
 		}
 		groups, err := r.findGroups(ctx)
 		if err != nil {
 			return nil, err
 		}
-		d.partitions, d.readers = len(t.Partitions), groups.ReadersOf(topic)
+		d.partitions = len(t.Partitions)
+		d.readers = groups.ReadersOf(topic)
 	case !errors.Is(err, kerr.UnknownTopicOrPartition):
 		return nil, transport.DeniedTopic(err, kmsg.ACLOperationWrite, topic)
 	}
@@ -96,7 +104,8 @@ func (r *replay) cleanupPolicy(ctx context.Context, topic string) (replayPolicy,
 
 // route decides where a letter goes, and for whom.
 func (r *replay) route(ctx context.Context, l dlq.Letter) (to dlq.Route, _ error) {
-	switch to.Topic = cmp.Or(r.opts.to, l.SourceTopic); {
+	to.Topic = cmp.Or(r.opts.to, l.SourceTopic)
+	switch {
 	case !request.IsValidTopic(l.SourceTopic) || l.SourcePartition < 0:
 		return to, unroutableError("its headers for the source topic and partition are missing or invalid")
 	case l.IsDeadLetter() && l.LacksRecord():
@@ -111,10 +120,12 @@ func (r *replay) route(ctx context.Context, l dlq.Letter) (to dlq.Route, _ error
 	if d.partitions == 0 {
 		return to, unroutableError(fmt.Sprintf("its source topic %q does not exist", d.name))
 	}
-	if to.Partition, err = r.choosePartition(ctx, d, l); err != nil {
+	to.Partition, err = r.choosePartition(ctx, d, l)
+	if err != nil {
 		return to, err
 	}
-	if d.policy == replayPolicyCompact || d.policy == replayPolicyHidden && r.opts.allowCompacted {
+	isPresumedCompacted := d.policy == replayPolicyHidden && r.opts.allowCompacted
+	if d.policy == replayPolicyCompact || isPresumedCompacted {
 		err = r.checkCompacted(ctx, d, l)
 	} else {
 		to.Group, err = r.chooseGroup(d, l)
@@ -129,10 +140,15 @@ func (r *replay) route(ctx context.Context, l dlq.Letter) (to dlq.Route, _ error
 	return to, err
 }
 
+// choosePartition returns a letter's partition in d. By default, a record keeps its partition in its source topic,
+// and is partitioned by key in any other.
 func (r *replay) choosePartition(ctx context.Context, d *replayDestination, l dlq.Letter) (int32, error) {
-	key, isSource := l.SourceKey(), d.name == l.SourceTopic
-	isByKey := r.opts.partitionByKey || !isSource && !r.opts.keepPartitions
-	switch isMissing := int(l.SourcePartition) >= d.partitions; {
+	key := l.SourceKey()
+	isSource := d.name == l.SourceTopic
+	isByKey := r.opts.partitionByKey || (!isSource && !r.opts.keepPartitions)
+	isMissing := int(l.SourcePartition) >= d.partitions
+	keyMayHaveMoved := key != nil && d.partitions != 1
+	switch {
 	case isByKey && key != nil:
 		return dlq.PartitionOf(key, d.partitions), nil
 	case isByKey:
@@ -141,20 +157,22 @@ func (r *replay) choosePartition(ctx context.Context, d *replayDestination, l dl
 		return 0, unroutableError(fmt.Sprintf("its source topic %q has no partition %d", d.name, l.SourcePartition))
 	case isMissing:
 		return 0, replayChoicef("topic %q has no partition %d; run the command without --keep-partitions", d.name, l.SourcePartition)
-	case key == nil || r.opts.keepPartitions || d.isGrowthChecked || d.partitions == 1:
+	case !keyMayHaveMoved, r.opts.keepPartitions, d.isGrowthChecked:
 		return l.SourcePartition, nil
 	}
 	d.isGrowthChecked = true
 	return l.SourcePartition, r.checkGrowth(ctx, d, l)
 }
 
-// checkGrowth stops the replay only on strong evidence, because with a custom partitioner the source
-// partition is right.
+// checkGrowth fails if d has gained partitions, so that some keys now belong in another partition. It needs strong
+// evidence, because with a custom partitioner the source partition is right.
 func (r *replay) checkGrowth(ctx context.Context, d *replayDestination, first dlq.Letter) error {
 	const sample = 10_000 // or the replay would read all dead letters once for each source topic
-	placement, read := dlq.NewPlacement(d.partitions), 0
+	placement := dlq.NewPlacement(d.partitions)
+	read := 0
 	if err := r.state.scan(ctx, first.Place(), func(l dlq.Letter) bool {
-		if read++; l.SourceTopic == d.name {
+		read++
+		if l.SourceTopic == d.name {
 			placement.Add(l.SourceKey(), l.SourcePartition, l.SourceMillis())
 		}
 		return read < sample
@@ -207,9 +225,16 @@ func (r *replay) readLatest(ctx context.Context, d *replayDestination, first dlq
 		r.notef("Reading compacted topic %s for the latest record of each key. Warning: a replay can still overwrite what a live writer writes meanwhile.", d.name)
 	}
 	if d.latest == nil || !d.latest.Watches(first.Key) {
-		d.latest, d.caughtUpInChunk = dlq.NewLatest(door.Of(r.c.nc), d.name), 0
+		d.latest = dlq.NewLatest(door.Of(r.c.nc), d.name)
+		d.caughtUpInChunk = 0
 		d.latest.Watch(first.Key) // compaction may remove the letter before the scan
-		if err := r.state.scan(ctx, first.Place(), func(l dlq.Letter) bool { return l.SourceTopic != d.name || d.latest.Watch(l.Key) }); err != nil {
+		watchKey := func(l dlq.Letter) bool {
+			if l.SourceTopic != d.name {
+				return true
+			}
+			return d.latest.Watch(l.Key)
+		}
+		if err := r.state.scan(ctx, first.Place(), watchKey); err != nil {
 			return err
 		}
 		if err := d.latest.CatchUp(ctx); err != nil {

@@ -21,9 +21,12 @@ type strandedSearch struct {
 	state  *replayState
 	groups *dlq.Groups
 
-	to        string // the topic that has the copies; empty: each letter's source
-	from      string // the stopped group; empty: any
-	successor string // the group that would get the letters, if it is known
+	// to is the topic that has the copies. If it is empty, each letter's copies are in its source topic.
+	to string
+	// from is the stopped group to search for. If it is empty, any group matches.
+	from string
+	// successor is the group that would get the letters, or empty if it is not known.
+	successor string
 	// skipsUnreadable makes a topic without the READ ACL a warning instead of an error.
 	skipsUnreadable bool
 
@@ -38,6 +41,7 @@ type strandedTopic struct {
 	copies []*dlq.Copy
 }
 
+// run returns the topics that have stranded copies, sorted by name.
 func (s *strandedSearch) run(ctx context.Context) (found []strandedTopic, _ error) {
 	byTopic, err := s.findCopies(ctx)
 	if err != nil {
@@ -91,7 +95,8 @@ func (s *strandedSearch) addLetters(ctx context.Context, byTopic map[string]*dlq
 	noted := make(map[string]bool)
 	s.predecessors = make(map[string]bool)
 	return s.state.scanReplayed(ctx, func(l dlq.Letter) {
-		copies, owner := byTopic[cmp.Or(s.to, l.SourceTopic)], s.groups.OwnerOf(l)
+		copies := byTopic[cmp.Or(s.to, l.SourceTopic)]
+		owner := s.groups.OwnerOf(l)
 		if copies == nil {
 			return
 		}
@@ -100,7 +105,8 @@ func (s *strandedSearch) addLetters(ctx context.Context, byTopic map[string]*dlq
 			s.predecessors[copies.TakenFrom(l, owner, s.successor)] = true
 		}
 		isSought := owner != "" && owner != s.successor && (s.from == "" || s.from == owner)
-		if isSought && s.to == "" && !noted[owner] && len(noted) < maxNotes && !copies.HasOffset(owner, l.SourcePartition) {
+		mayNote := !noted[owner] && len(noted) < maxNotes
+		if isSought && s.to == "" && mayNote && !copies.HasOffset(owner, l.SourcePartition) {
 			noted[owner] = true
 			s.a.notef("Warning: cannot tell whether group %s has consumed what was replayed for it, such as dead letter %s: it has no offset in partition %d of topic %s.",
 				clipHeader(owner, letterCellBytes), l.Place(), l.SourcePartition, l.SourceTopic)
