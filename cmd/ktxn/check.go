@@ -104,7 +104,8 @@ func formatCheck(p page, r check.Result) string {
 	if r.Detail != "" {
 		line += ": " + r.Detail
 	}
-	text, fixLabel := p.paragraph(fmt.Sprintf("%-13s", r.Status), line), fmt.Sprintf("%13sfix:", "")
+	text := p.paragraph(fmt.Sprintf("%-13s", r.Status), line)
+	fixLabel := fmt.Sprintf("%13sfix:", "")
 	switch {
 	case r.FixIsCommand():
 		return text + fixLabel + "\n" + pasteLine(r.Fix)

@@ -107,7 +107,8 @@ func (a *app) createClaimLog(ctx context.Context, topic string, configs map[stri
 	if err != nil {
 		return result, err
 	}
-	if result.Existed = log.Exists; log.Exists {
+	result.Existed = log.Exists
+	if log.Exists {
 		if len(configs) > 0 {
 			a.notef("The topic exists, so --topic-config is not applied.")
 		}
@@ -120,7 +121,8 @@ func (a *app) createClaimLog(ctx context.Context, topic string, configs map[stri
 	if errors.Is(err, shareconsumer.ErrClaimLogConfig) {
 		return result, &exitError{exitUsage, err}
 	}
-	result.ReplicationFactor, result.Configs = max(replicas, 0), all
+	result.ReplicationFactor = max(replicas, 0)
+	result.Configs = all
 	if err == nil && !dryRun {
 		err = shareconsumer.CreateClaimLog(ctx, c.nc, topic, configs)
 	}
@@ -231,7 +233,8 @@ func (a *app) bumpGeneration(ctx context.Context, topic, group string, flags cha
 	if log.Group.Rewound == nil {
 		a.notef("Warning: the group does not appear to be rewound. Bump only after its offsets were reset.")
 	}
-	if bump.Generation = log.Group.Generation + 1; flags.dryRun {
+	bump.Generation = log.Group.Generation + 1
+	if flags.dryRun {
 		return bump, nil
 	}
 	if err := a.confirm(ctx, flags, fmt.Sprintf("Start generation %d?", bump.Generation)); err != nil {
@@ -242,7 +245,8 @@ func (a *app) bumpGeneration(ctx context.Context, topic, group string, flags cha
 	}
 	ctx, cancel := withClaimLogTimeout(ctx)
 	defer cancel()
-	if bump.Generation, err = shareconsumer.BumpGeneration(ctx, c.nc, topic, group); err != nil {
+	bump.Generation, err = shareconsumer.BumpGeneration(ctx, c.nc, topic, group)
+	if err != nil {
 		return bump, fmt.Errorf("%w; ktxn claims status shows whether the generation has changed", claimError(err))
 	}
 	return bump, nil

@@ -21,13 +21,13 @@ import (
 // connection holds the flags that reach the cluster, and what was opened with them.
 type connection struct {
 	flags *pflag.FlagSet
-	extra []kgo.Opt // for a cluster that is not on the network
+	extra []kgo.Opt // extra holds client options for a cluster that is not on the network.
 
-	opened   *cluster
-	user     string
-	running  context.Context         // done when the command is canceled or has ended
-	stop     context.CancelCauseFunc // cancels the command
-	watchdog sync.WaitGroup
+	opened   *cluster                // opened is nil until connect succeeds.
+	user     string                  // user is the name that saslUser returns.
+	running  context.Context         // running is done when the command is canceled or has ended.
+	stop     context.CancelCauseFunc // stop cancels the command.
+	watchdog sync.WaitGroup          // watchdog waits for the goroutine of watchCluster.
 }
 
 // cluster is a cluster that has responded.
@@ -70,7 +70,8 @@ func (a *app) connect(ctx context.Context) (*cluster, error) {
 	return a.conn.opened, nil
 }
 
-// reach tries both readings of a file with ambiguous backslashes. Its error is that of the first.
+// reach returns an endpoint at which the cluster responds. If the properties file has ambiguous backslashes, and
+// the first attempt fails although a broker is up, reach tries again with Java's escapes. It returns the first error.
 func (c *connection) reach(ctx context.Context, config *clientconfig.Config) (*endpoint, error) {
 	e := &endpoint{config, config.Seeds, slices.Concat(config.Opts, c.extra)}
 	err := e.reach(ctx)

@@ -68,7 +68,8 @@ be examined.`,
 			if err := rejectEmptyFlags(cmd, "group"); err != nil {
 				return err
 			}
-			if scope.Topics = topics; scope.OlderThan < 0 {
+			scope.Topics = topics
+			if scope.OlderThan < 0 {
 				return exitf(exitUsage, "--older-than must not be negative")
 			}
 			c, err := a.connect(cmd.Context())
@@ -94,7 +95,8 @@ func (a *app) printHanging(scope hanging.Scope, report hanging.Report) error {
 			Cause: f.Cause, Topic: f.Topic, Partition: f.Index, Offset: f.Offset, Group: f.Group, Since: f.Since().UTC(),
 			ProducerID: f.ProducerID, ProducerEpoch: f.Epoch, Detail: f.Why(), Outcome: f.Outcome, Evidence: f.Evidence,
 		}
-		if row.Fix, row.Choices = a.hangingRemedy(f, report.TransactionVersion); row.Fix != "" {
+		row.Fix, row.Choices = a.hangingRemedy(f, report.TransactionVersion)
+		if row.Fix != "" {
 			row.Commands = []string{row.Fix}
 		}
 		for _, choice := range row.Choices {

@@ -21,7 +21,8 @@ func hangingText(p page, rows []hangingRow) string {
 			key += fmt.Sprintln(row.Topic, row.Partition)
 		}
 		if _, has := index[key]; !has {
-			index[key], paragraphs = len(paragraphs), append(paragraphs, nil)
+			index[key] = len(paragraphs)
+			paragraphs = append(paragraphs, nil)
 		}
 		paragraphs[index[key]] = append(paragraphs[index[key]], row)
 	}

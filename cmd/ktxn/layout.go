@@ -100,7 +100,7 @@ func newTable(p page, header []string) *table {
 	return t
 }
 
-// measure must be called for every row before any is formatted.
+// measure widens the columns to fit a row. It must be called for every row before any is formatted.
 func (t *table) measure(cells []string) {
 	for i, cell := range cells {
 		width := uniseg.StringWidth(escape(cell))
@@ -128,7 +128,8 @@ func (t *table) format(cells []string) string {
 	var line, below strings.Builder
 	last := t.fitting() - 1
 	for i, cell := range cells {
-		switch cell = escape(cell); {
+		cell = escape(cell)
+		switch {
 		case i == 0 && last > 0 && uniseg.StringWidth(cell) > t.widths[0]:
 			line.WriteString(cell + "\n" + strings.Repeat(" ", t.widths[0]+columnGap))
 		case i < last:

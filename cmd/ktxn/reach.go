@@ -46,15 +46,13 @@ func (e *endpoint) reach(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
 	seed, advertised, err := e.pingAny(ctx, e.seeds)
-	if err == nil && !slices.Contains(advertised, seed) {
-		if _, _, err = e.pingAny(ctx, advertised); err != nil {
-			err = fmt.Errorf("%s responds, but no broker does at its advertised address; check advertised.listeners, or run ktxn where those addresses can be reached: %w", seed, err)
-		}
-	} else if err != nil {
-		err = fmt.Errorf("%w; %s", err, e.adviceFor(err))
-	}
 	if err != nil {
-		return err
+		return fmt.Errorf("%w; %s", err, e.adviceFor(err))
+	}
+	if !slices.Contains(advertised, seed) {
+		if _, _, err := e.pingAny(ctx, advertised); err != nil {
+			return fmt.Errorf("%s responds, but no broker does at its advertised address; check advertised.listeners, or run ktxn where those addresses can be reached: %w", seed, err)
+		}
 	}
 	e.seeds = append([]string{seed}, slices.DeleteFunc(advertised, func(addr string) bool { return addr == seed })...)
 	return nil
@@ -92,7 +90,8 @@ func (e *endpoint) pingAny(ctx context.Context, addrs []string) (addr string, ad
 			return p.addr, advertised, nil
 		}
 		// A rejected password says more than a broker that is down.
-		if worst.err == nil || isBrokerDown(worst.err) && !isBrokerDown(p.err) {
+		saysMore := isBrokerDown(worst.err) && !isBrokerDown(p.err)
+		if worst.err == nil || saysMore {
 			worst = p
 		}
 	}

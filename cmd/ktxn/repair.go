@@ -92,7 +92,8 @@ func (f *repairFlags) scope(cmd *cobra.Command, topics []string) (hanging.Scope,
 		scope.Partition = &f.partition
 	}
 	if cmd.Flags().Changed("offset") {
-		scope.Offset, scope.OlderThan = &f.offset, 0
+		scope.Offset = &f.offset
+		scope.OlderThan = 0
 	}
 	switch {
 	case f.commit && f.abort:
@@ -109,7 +110,7 @@ func (f *repairFlags) scope(cmd *cobra.Command, topics []string) (hanging.Scope,
 	return scope, rejectEmptyFlags(cmd, "group")
 }
 
-// plan returns the result of a dry run.
+// plan decides whether a finding can be repaired, and with which marker. The row is what a dry run prints.
 func (f *repairFlags) plan(found *hanging.Finding) *repairRow {
 	row := &repairRow{
 		Topic: found.Topic, Partition: found.Index, Offset: found.Offset, ProducerID: found.ProducerID, ProducerEpoch: found.Epoch,
@@ -153,7 +154,8 @@ func (a *app) repair(ctx context.Context, scope hanging.Scope, flags repairFlags
 	var rows, planned []*repairRow
 	for _, found := range report.Findings {
 		row := flags.plan(found)
-		if rows = append(rows, row); row.Result == repairPlanned && !flags.dryRun {
+		rows = append(rows, row)
+		if row.Result == repairPlanned && !flags.dryRun {
 			planned = append(planned, row)
 		}
 	}
@@ -161,11 +163,13 @@ func (a *app) repair(ctx context.Context, scope hanging.Scope, flags repairFlags
 		return err
 	}
 	for _, row := range planned {
-		switch err := target.Repair(ctx, row.finding, row.Outcome, flags.producerStopped); {
+		err := target.Repair(ctx, row.finding, row.Outcome, flags.producerStopped)
+		switch {
 		case err == nil:
 			row.Result = repairDone
 		case errors.Is(err, hanging.ErrEnded):
-			row.Outcome, row.Result, row.Detail = "", repairEnded, err.Error()
+			row.Outcome = ""
+			row.Result, row.Detail = repairEnded, err.Error()
 		default:
 			row.Result, row.Detail = repairFailed, err.Error()
 		}
@@ -202,6 +206,8 @@ func (a *app) confirmRepair(ctx context.Context, flags changeFlags, planned []*r
 	return a.confirm(ctx, flags, fmt.Sprintf("Write %s? This cannot be undone.", countOf(len(planned), "marker")))
 }
 
+// repairError prints the choices for each unproven outcome. It returns an error if a transaction could not be
+// repaired, or if the scan has gaps.
 func (a *app) repairError(rows []*repairRow, gaps []hanging.Gap) error {
 	unproven := slices.DeleteFunc(slices.Clone(rows), func(r *repairRow) bool { return r.Result != repairUnproven })
 	for _, row := range unproven {
@@ -220,9 +226,11 @@ func (a *app) repairError(rows []*repairRow, gaps []hanging.Gap) error {
 	return nil
 }
 
-// verifyFree scans again, since another transaction may hold the same partition.
+// verifyFree scans again after a repair, and fails if another transaction still holds back consumers.
 func (a *app) verifyFree(ctx context.Context, target *hanging.Cluster, scope hanging.Scope) error {
-	scope.Offset, scope.OlderThan, scope.SearchFor = nil, defaultHangingAge, 0
+	scope.Offset = nil
+	scope.OlderThan = defaultHangingAge
+	scope.SearchFor = 0
 	report, err := target.Scan(ctx, scope)
 	if err != nil {
 		return fmt.Errorf("verifying that consumers can continue: %w", err)

@@ -54,7 +54,7 @@ func (a *app) rootCommand() *cobra.Command {
 	return root
 }
 
-// run returns the exit code.
+// run executes the command that args name, prints its error if it fails, and returns the exit code.
 func (a *app) run(ctx context.Context, args []string) int {
 	if _, ok := a.stderr.(*os.File); !ok { // notes come from other goroutines too
 		a.stderr = &lockedWriter{w: a.stderr}
@@ -121,6 +121,7 @@ func withCancelCause(ctx context.Context, err error) error {
 	return err
 }
 
+// beforeEachRun makes cmd and all of its subcommands call before first. If before fails, the command does not run.
 func beforeEachRun(cmd *cobra.Command, before func() error) {
 	if run := cmd.RunE; run != nil {
 		cmd.RunE = func(cmd *cobra.Command, args []string) error {

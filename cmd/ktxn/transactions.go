@@ -37,7 +37,7 @@ type txnInfo struct {
 	Coordinator     int32              `json:"coordinator"`
 	TimeoutMillis   int32              `json:"timeout_millis"`
 	StartMillis     int64              `json:"start_millis,omitzero"`
-	AgeMillis       *int64             `json:"age_millis,omitzero"` // until it is complete
+	AgeMillis       *int64             `json:"age_millis,omitzero"` // AgeMillis is nil unless the transaction is open or ending.
 	Partitions      map[string][]int32 `json:"partitions"`
 	// Prepared identifies the transaction if it is open, whether or not its writer has prepared it.
 	Prepared txnsession.PreparedTxn `json:"prepared,omitzero"`
@@ -73,7 +73,8 @@ func (t *txnInfo) partitionsText(p page) string {
 	var words []string
 	for _, topic := range slices.Sorted(maps.Keys(t.Partitions)) {
 		for i, partition := range t.Partitions[topic] {
-			number, last := strconv.Itoa(int(partition)), len(words)-1
+			number := strconv.Itoa(int(partition))
+			last := len(words) - 1
 			if i > 0 && (p == 0 || txnLabelWidth+len(words[last])+len(number) < int(p)) {
 				words[last] += "," + number
 			} else {

@@ -37,9 +37,10 @@ const (
 // endBatch commits or aborts transactions.
 type endBatch struct {
 	c      *cluster
-	wanted endResult // resultCommitted or resultAborted
+	wanted endResult // wanted is resultCommitted or resultAborted.
 }
 
+// eachTxnRow calls do for the rows concurrently, and step after each row.
 func eachTxnRow(rows []*txnRow, step func(), do func(*txnRow)) {
 	var workers errgroup.Group
 	workers.SetLimit(128)
@@ -53,7 +54,8 @@ func eachTxnRow(rows []*txnRow, step func(), do func(*txnRow)) {
 	_ = workers.Wait() // they return no error
 }
 
-// lookUp leaves only the open transactions pending. It changes nothing in the cluster.
+// lookUp sets the result of each row whose transaction is not open, so that only the open ones stay pending.
+// It changes nothing in the cluster.
 func (b *endBatch) lookUp(ctx context.Context, rows []*txnRow, step func()) {
 	eachTxnRow(rows, step, func(row *txnRow) {
 		if !row.onlyID {
@@ -66,19 +68,30 @@ func (b *endBatch) lookUp(ctx context.Context, rows []*txnRow, step func()) {
 		case err != nil:
 			row.result, row.detail = resultNotTried, txnErrorText(err)
 		case t.state().IsOngoing():
-			row.txn, row.onlyID = t.Prepared, false
+			row.txn = t.Prepared
+			row.onlyID = false
 		default:
 			row.result, row.detail = resultNotOpen, t.stateText()
 		}
 	})
 }
 
+// isReportedOpen reports whether a batched DescribeTransactions shows p as open. The coordinator is not
+// confirmed, because a stale one cannot end the transaction.
+func (b *endBatch) isReportedOpen(ctx context.Context, p txnsession.PreparedTxn) bool {
+	st, _ := door.Of(b.c.nc).DescribeBatched(ctx, p.TransactionalID)
+	if st == nil || p.Empty {
+		return false
+	}
+	hasSameIdentity := st.ProducerID == p.ProducerID && st.ProducerEpoch == p.ProducerEpoch
+	startMatches := p.StartMillis == 0 || p.StartMillis == st.StartTimestamp
+	return coordinator.Description(*st).IsOngoing() && hasSameIdentity && startMatches
+}
+
 // lookUpTxn sets the row's result unless its transaction is open. onError is the result if the lookup fails.
 func (b *endBatch) lookUpTxn(ctx context.Context, row *txnRow, onError endResult) {
-	// Open ones are found in batches. The coordinator is not confirmed, because a stale one cannot end them.
 	p := row.txn
-	if st, _ := door.Of(b.c.nc).DescribeBatched(ctx, p.TransactionalID); st != nil && coordinator.Description(*st).IsOngoing() && !p.Empty &&
-		st.ProducerID == p.ProducerID && st.ProducerEpoch == p.ProducerEpoch && (p.StartMillis == 0 || p.StartMillis == st.StartTimestamp) {
+	if b.isReportedOpen(ctx, p) {
 		return
 	}
 	out, err := b.c.outcomeOf(ctx, p)
@@ -102,7 +115,7 @@ func (b *endBatch) lookUpTxn(ctx context.Context, row *txnRow, onError endResult
 	row.detail = txnEvidenceText(out.Evidence)
 }
 
-// end gives every row a result, even if ctx is done.
+// end commits or aborts the rows' transactions. It gives every row a result, even if ctx is done.
 func (b *endBatch) end(ctx context.Context, rows []*txnRow, step func()) {
 	var prepared, observed []*txnRow
 	for _, row := range rows {
@@ -115,7 +128,8 @@ func (b *endBatch) end(ctx context.Context, rows []*txnRow, step func()) {
 	b.endByCommitter(ctx, prepared, step)
 	eachTxnRow(observed, step, func(row *txnRow) {
 		// The check comes just before the request, since the writer may move on during a prompt.
-		switch b.lookUpTxn(ctx, row, resultNotTried); {
+		b.lookUpTxn(ctx, row, resultNotTried)
+		switch {
 		case row.result != resultPending:
 		case b.wanted == resultAborted && row.txn.TransactionVersion < 2:
 			b.abortByFencing(ctx, row)
@@ -125,6 +139,7 @@ func (b *endBatch) end(ctx context.Context, rows []*txnRow, step func()) {
 	})
 }
 
+// endByCommitter ends the rows' transactions with a txnsession.Committer, and stores the results in the rows.
 func (b *endBatch) endByCommitter(ctx context.Context, rows []*txnRow, step func()) {
 	committer, err := txnsession.NewCommitter(b.c.nc, txnsession.OnProgress(func(int, int) { step() }))
 	if err != nil {
@@ -171,11 +186,13 @@ var endResults = map[txnsession.CommitStatus]endResult{
 // The coordinator aborts an open transaction at the first InitProducerId, and responds with CONCURRENT_TRANSACTIONS.
 // A retry is sent only while the ID has the same epoch: it would erase the outcome, or abort a successor.
 func (b *endBatch) abortByFencing(ctx context.Context, row *txnRow) {
-	p, mayHaveAborted := row.txn, false
+	p := row.txn
+	mayHaveAborted := false
 	for row.result == resultPending {
 		res := b.sendFence(ctx, p)
 		mayHaveAborted = mayHaveAborted || res.NoResponse || errors.Is(res.Err, kerr.ConcurrentTransactions)
-		if b.lookUpTxn(ctx, row, resultUnknown); row.result != resultPending {
+		b.lookUpTxn(ctx, row, resultUnknown)
+		if row.result != resultPending {
 			break
 		}
 		if res.Err != nil && !res.Class.Retries() {
@@ -212,7 +229,8 @@ func (b *endBatch) bumpEpoch(ctx context.Context, p txnsession.PreparedTxn) erro
 		case t.state().IsCommit():
 			return errCommittedMeanwhile
 		}
-		switch res := b.sendFence(ctx, p); {
+		res := b.sendFence(ctx, p)
+		switch {
 		case res.Err == nil:
 			return nil
 		case !res.Class.Retries() && res.Class != transport.ClassFenced:
@@ -228,7 +246,9 @@ func (b *endBatch) sendFence(ctx context.Context, p txnsession.PreparedTxn) tran
 		Target: transport.TxnCoordinator(p.TransactionalID),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrInitProducerIDRequest()
-			req.TransactionalID, req.ProducerID, req.ProducerEpoch = &p.TransactionalID, p.ProducerID, p.ProducerEpoch
+			req.TransactionalID = &p.TransactionalID
+			req.ProducerID = p.ProducerID
+			req.ProducerEpoch = p.ProducerEpoch
 			req.TransactionTimeoutMillis = 1000 // unused, but it must not exceed the broker's limit
 			return req
 		},

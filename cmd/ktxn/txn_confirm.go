@@ -66,12 +66,14 @@ func (a *app) printPendingTxns(rows *txnStore) {
 		if row.result != resultPending || rows.isRepeat(i) {
 			continue
 		}
-		p, since := row.txn, "-"
+		p := row.txn
+		since := "-"
 		if p.StartMillis > 0 {
 			since = recordTime(time.UnixMilli(p.StartMillis))
 		}
 		cells := []string{p.TransactionalID, strconv.FormatInt(p.ProducerID, 10), strconv.Itoa(int(p.ProducerEpoch)), since}
-		if listed = append(listed, cells); len(listed) == maxListed {
+		listed = append(listed, cells)
+		if len(listed) == maxListed {
 			break
 		}
 	}

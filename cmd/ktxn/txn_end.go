@@ -102,10 +102,14 @@ rows are read from stdin.
 		Example:           "  ktxn abort orders-0\n  ktxn abort --prefix billing/ --dry-run\n  ktxn abort --file prepared.txt --yes",
 		ValidArgsFunction: a.completeTxnIDs(stateOngoing),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
-			byArgs, byPrefix, byFile := len(args) > 0, cmd.Flags().Changed("prefix"), cmd.Flags().Changed("file")
+			byArgs := len(args) > 0
+			byPrefix := cmd.Flags().Changed("prefix")
+			byFile := cmd.Flags().Changed("file")
+			hasSeveralSources := (byArgs && byPrefix) || (byArgs && byFile) || (byPrefix && byFile)
+			hasNoSource := !byArgs && !byPrefix && !byFile
 			var rows *txnStore
 			switch {
-			case byArgs && (byPrefix || byFile), byPrefix && byFile, !byArgs && !byPrefix && !byFile && isTerminal(a.stdin):
+			case hasSeveralSources, hasNoSource && isTerminal(a.stdin):
 				return exitf(exitUsage, "give either transactional IDs, --prefix or --file")
 			case byArgs:
 				var named []txnRow
@@ -135,6 +139,7 @@ rows are read from stdin.
 	return cmd
 }
 
+// openTxnRows returns a row for each open transaction whose transactional ID begins with prefix.
 func (a *app) openTxnRows(ctx context.Context, prefix string) (*txnStore, error) {
 	c, err := a.connect(ctx)
 	if err != nil {

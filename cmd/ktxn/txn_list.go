@@ -144,7 +144,8 @@ func (t *txnInfo) description(p page) string {
 	var b strings.Builder
 	label := func(name string) string { return fmt.Sprintf("%-*s", txnLabelWidth, name+":") }
 	line := func(name, value string) { // values get copied, so they are not wrapped
-		if value = escape(value); p > 0 && txnLabelWidth+uniseg.StringWidth(value) > int(p) {
+		value = escape(value)
+		if p > 0 && txnLabelWidth+uniseg.StringWidth(value) > int(p) {
 			fmt.Fprintf(&b, "%s:\n  %s\n", name, value)
 		} else {
 			fmt.Fprintf(&b, "%s%s\n", label(name), value)

@@ -26,7 +26,9 @@ type endReport struct {
 func (r txnRow) report(wanted endResult) endReport {
 	report := endReport{Line: r.line, TransactionalID: r.txn.TransactionalID, Result: r.result, Detail: r.detail}
 	if !r.onlyID {
-		report.ProducerID, report.ProducerEpoch, report.Prepared = &r.txn.ProducerID, &r.txn.ProducerEpoch, r.txn
+		report.ProducerID = &r.txn.ProducerID
+		report.ProducerEpoch = &r.txn.ProducerEpoch
+		report.Prepared = r.txn
 	}
 	switch {
 	case r.result == resultPending && wanted == resultCommitted:
@@ -63,7 +65,8 @@ func (a *app) printEndResults(rows *txnStore, wanted endResult) error {
 	failed := false
 	for _, row := range rows.all {
 		counts[row.report(wanted).Result]++
-		succeeded := row.result == wanted || row.result == resultPending || row.result == resultNotOpen && wanted == resultAborted
+		hadNothingToAbort := row.result == resultNotOpen && wanted == resultAborted
+		succeeded := row.result == wanted || row.result == resultPending || hadNothingToAbort
 		failed = failed || !succeeded
 	}
 	parts := make([]string, 0, len(counts))

@@ -40,7 +40,9 @@ func txnRowsOfArgs(args []string) ([]txnRow, error) {
 		if strings.HasPrefix(arg, preparedTextPrefix) {
 			rows[i].txn, err = parsePreparedText(arg)
 		} else {
-			rows[i].txn.TransactionalID, rows[i].onlyID, err = arg, true, checkTxnID(arg)
+			rows[i].txn.TransactionalID = arg
+			rows[i].onlyID = true
+			err = checkTxnID(arg)
 		}
 		if err != nil {
 			return nil, exitf(exitUsage, "argument %d: %w", i+1, err)
@@ -94,21 +96,40 @@ type rowParser struct {
 	rows txnStore
 	errs []error
 
-	begun   bool        // a line was neither blank nor a comment
-	columns *rowColumns // set by a header with known names
-	table   *txnTable   // set by the header of list
-	skipped int         // the line of a header with other names, or below a title
+	// begun reports whether a line has been read that is not blank, a comment or part of list's table.
+	begun bool
+	// columns is the layout from a header with known column names, or nil if there was none.
+	columns *rowColumns
+	// table is the layout from the header that list prints, or nil if there was none.
+	table *txnTable
+	// skipped is the number of the line that was taken for a header although it has unknown names or follows
+	// a title. It is 0 if there is no such line.
+	skipped int
 }
 
+// hasNoHeaderOrRow reports whether the parser has recognized neither a header nor a valid row so far.
+func (p *rowParser) hasNoHeaderOrRow() bool {
+	return p.columns == nil && p.table == nil && p.rows.count == 0
+}
+
+// skipTitle treats the lines above a header as a title, and discards their errors.
+func (p *rowParser) skipTitle(headerLine int) {
+	p.errs = nil
+	p.skipped = headerLine
+}
+
+// read parses the lines of r into p.rows, and collects up to maxBadRows errors of bad lines in p.errs.
 func (p *rowParser) read(r io.Reader) {
 	lines := bufio.NewScanner(transform.NewReader(r, utf.BOMOverride(transform.Nop)))
 	lines.Buffer(nil, maxRowBytes)
 	lines.Split(scanAnyLines)
-	n, size := 0, 0
+	n := 0 // the number of the last line read
+	size := 0
 	for len(p.errs) < maxBadRows && lines.Scan() {
 		n++
 		size += len(lines.Bytes()) + 1
-		switch err := p.add(n, lines.Text()); {
+		err := p.add(n, lines.Text())
+		switch {
 		case p.rows.count > maxInputRows || size > maxInputBytes:
 			p.errs = append(p.errs, fmt.Errorf("line %d: the input exceeds %d rows or %d GiB; split it", n, maxInputRows, maxInputBytes>>30))
 			return
@@ -125,7 +146,7 @@ func (p *rowParser) read(r io.Reader) {
 		p.errs = append(p.errs, fmt.Errorf("line %d: it is longer than %d KiB; write one transaction per line", n+1, maxRowBytes>>10))
 	case err != nil:
 		p.errs = append(p.errs, err)
-	case p.skipped > 0 && p.columns == nil && p.table == nil && p.rows.count+len(p.errs) == 0:
+	case p.skipped > 0 && p.hasNoHeaderOrRow() && len(p.errs) == 0:
 		p.errs = append(p.errs, fmt.Errorf("line %d: %w", p.skipped, errRowForm))
 	}
 }
@@ -150,20 +171,28 @@ var errRowForm = errors.New("expected a PreparedTxn text, or a transactional ID,
 // isRowPadding includes the byte order mark, which concatenated files have in the middle.
 func isRowPadding(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' || r == '\u200b' }
 
+// add parses line number n, which may be a row, a header, a comment or blank.
 func (p *rowParser) add(n int, raw string) error {
 	line := strings.TrimFunc(raw, isRowPadding)
-	switch table := parseTxnTableHeader(raw); {
+	table := parseTxnTableHeader(raw)
+	isBlank := strings.Trim(line, ",;\t \"\x1a") == ""
+	// A spreadsheet's CSV file may name its separator in the first line.
+	isSeparatorHint := !p.begun && len(line) == len("sep=;") && strings.HasPrefix(line, "sep=")
+	// In a narrow terminal, list prints the state below its row.
+	state, hasStateLabel := strings.CutPrefix(line, "state: ")
+	isWrappedState := hasStateLabel && slices.Contains(txnStates, state)
+	switch {
 	case !utf8.ValidString(line) || strings.ContainsRune(line, 0):
 		return errors.New("it is not UTF-8 text; save the file as UTF-8")
-	case strings.Trim(line, ",;\t \"\x1a") == "", !p.begun && len(line) == len("sep=;") && strings.HasPrefix(line, "sep="):
+	case isBlank, isSeparatorHint:
 		return nil
 	case table != nil:
-		if p.begun && p.columns == nil && p.table == nil && p.rows.count == 0 {
-			p.errs, p.skipped = nil, n // a title
+		if p.begun && p.hasNoHeaderOrRow() {
+			p.skipTitle(n)
 		}
 		p.table = table
 		return nil
-	case strings.HasPrefix(line, "state: ") && p.skipped > 0 && slices.Contains(txnStates, line[len("state: "):]):
+	case isWrappedState && p.skipped > 0:
 		return errTxnTableTooNarrow
 	case p.table != nil:
 		txn, err := p.table.parse(raw)
@@ -179,9 +208,10 @@ func (p *rowParser) add(n int, raw string) error {
 	case p.columns == nil && p.rows.count == 0:
 		isFirst := !p.begun
 		p.begun = true
-		if p.columns = parseRowHeader(raw); p.columns != nil {
+		p.columns = parseRowHeader(raw)
+		if p.columns != nil {
 			if !isFirst {
-				p.errs, p.skipped = nil, n // a title
+				p.skipTitle(n)
 			}
 			return nil
 		}
@@ -257,12 +287,14 @@ func parseTxnRow(line string) (txnsession.PreparedTxn, error) {
 // splitRow returns the fields of a CSV line, or nil if it is not valid. Only quoted fields keep their padding.
 func splitRow(line string, separator rune) []string {
 	if separator == ' ' {
-		if line = strings.TrimFunc(line, isRowPadding); !strings.Contains(line, `"`) {
+		line = strings.TrimFunc(line, isRowPadding)
+		if !strings.Contains(line, `"`) {
 			return strings.Fields(line)
 		}
 	}
 	r := csv.NewReader(strings.NewReader(line))
-	r.Comma, r.TrimLeadingSpace = separator, separator != '\t' // it would drop empty fields between tabs
+	r.Comma = separator
+	r.TrimLeadingSpace = separator != '\t' // trimming would drop empty fields between tabs
 	fields, err := r.Read()
 	if err != nil {
 		return nil
@@ -324,7 +356,9 @@ func parseRowHeader(line string) *rowColumns {
 		}
 		// "prepared,7,0" is a row, and "Prepared transactions" a title.
 		isRow := len(names) == 3 && strings.Trim(names[1]+names[2], "0123456789") == ""
-		if c.prepared >= 0 && !isRow && separator != ' ' || min(c.id, c.producerID, c.epoch) >= 0 {
+		namesPrepared := c.prepared >= 0 && !isRow && separator != ' '
+		namesIDAndIdentity := min(c.id, c.producerID, c.epoch) >= 0
+		if namesPrepared || namesIDAndIdentity {
 			return &c
 		}
 	}
@@ -333,9 +367,10 @@ func parseRowHeader(line string) *rowColumns {
 
 func (c *rowColumns) parse(line string) (txnsession.PreparedTxn, error) {
 	fields := splitRow(line, c.separator)
-	isShort := len(fields) <= max(c.prepared, c.id, c.producerID, c.epoch)
+	lacksFields := len(fields) <= max(c.prepared, c.id, c.producerID, c.epoch)
+	hasExtraFields := len(fields) > c.count && strings.Join(fields[c.count:], "") != ""
 	switch {
-	case isShort || len(fields) > c.count && strings.Join(fields[c.count:], "") != "":
+	case lacksFields, hasExtraFields:
 		return txnsession.PreparedTxn{}, fmt.Errorf("expected %d fields separated by %q, as in the header; quote a field that contains the separator", c.count, c.separator)
 	case c.prepared >= 0:
 		return parsePreparedText(fields[c.prepared])

@@ -16,9 +16,9 @@ import (
 
 // txnRow names a transaction, and holds what has become of it.
 type txnRow struct {
-	line   int // in the input; 0 if it is not from a file
+	line   int // line is the row's line number in the input, or 0 if the row is not from a file or stdin.
 	txn    txnsession.PreparedTxn
-	onlyID bool // it stands for the ID's latest transaction
+	onlyID bool // onlyID reports that txn has only a transactional ID, which stands for its latest transaction.
 	result endResult
 	detail string
 }
@@ -41,14 +41,19 @@ const (
 //
 // Call add for each row, then seal, and only then the other methods.
 type txnStore struct {
-	count    int
-	observed int // rows of a file that come from a coordinator instead of from a writer
-	pending  int // distinct transactions without a result
-	chunks   [][]byte
-	first    []int32 // for each row, the index of the first one with the same transaction
+	// count is the number of rows, including repeated ones.
+	count int
+	// observed counts the rows of a file that come from a coordinator's description instead of from a writer.
+	observed int
+	// pending counts the distinct transactions that have no result yet.
+	pending int
+	// chunks holds the rows in input order, encoded and compressed.
+	chunks [][]byte
+	// first holds, for each row, the index of the first row with the same transaction.
+	first []int32
 
-	// Until seal:
-	tail []byte // the rows after the last chunk
+	// tail holds the encoded rows that are not yet in a chunk, and keys has a key for each row. seal clears both.
+	tail []byte
 	keys []txnKey
 }
 
@@ -69,17 +74,20 @@ func txnStoreOf(rows []txnRow) *txnStore {
 
 func (s *txnStore) add(row txnRow) {
 	if len(s.tail) >= txnChunkBytes {
-		s.chunks, s.tail = append(s.chunks, packTxnChunk(s.tail)), s.tail[:0]
+		s.chunks = append(s.chunks, packTxnChunk(s.tail))
+		s.tail = s.tail[:0]
 	}
 	s.tail = row.appendTo(s.tail)
-	row.line = 0
+	row.line = 0 // rows that differ only in their line must have the same hash
 	hash := sha256.Sum256(row.appendTo(nil))
 	s.keys = append(s.keys, txnKey{[12]byte(hash[:]), int32(s.count)})
-	if s.count++; s.count == txnManyRows {
+	s.count++
+	if s.count == txnManyRows {
 		debug.SetGCPercent(txnGCPercent) // the process exits after this command
 	}
 }
 
+// seal finds the repeated rows, counts the distinct ones as pending, and packs the last chunk.
 func (s *txnStore) seal() {
 	slices.SortFunc(s.keys, func(a, b txnKey) int {
 		return cmp.Or(bytes.Compare(a.hash[:], b.hash[:]), cmp.Compare(a.index, b.index))
@@ -93,7 +101,9 @@ func (s *txnStore) seal() {
 		}
 		s.first[key.index] = first.index
 	}
-	s.chunks, s.tail, s.keys = append(s.chunks, packTxnChunk(s.tail)), nil, nil
+	s.chunks = append(s.chunks, packTxnChunk(s.tail))
+	s.tail = nil
+	s.keys = nil
 }
 
 // all yields the rows with their indexes.
@@ -118,7 +128,8 @@ func (s *txnStore) update(change func([]*txnRow)) {
 	results := make([]endResult, 0, s.count)
 	s.pending = 0
 	for c, chunk := range s.chunks {
-		rows, start := unpackTxnChunk(chunk), len(results)
+		rows := unpackTxnChunk(chunk)
+		start := len(results) // the index of the chunk's first row
 		var pending []*txnRow
 		for i := range rows {
 			if rows[i].result == resultPending && !s.isRepeat(start+i) {
@@ -129,15 +140,16 @@ func (s *txnStore) update(change func([]*txnRow)) {
 		var encoded []byte
 		for i, row := range rows {
 			switch first := int(s.first[start+i]); {
-			case first < start:
+			case first < start: // the row repeats one in an earlier chunk
 				row.result, row.detail = results[first], "repeats an earlier row"
-			case first < start+i:
+			case first < start+i: // the row repeats one in this chunk
 				row = rows[first-start]
 				row.line = rows[i].line
 			case row.result == resultPending:
 				s.pending++
 			}
-			results, encoded = append(results, row.result), row.appendTo(encoded)
+			results = append(results, row.result)
+			encoded = row.appendTo(encoded)
 		}
 		s.chunks[c] = packTxnChunk(encoded)
 	}

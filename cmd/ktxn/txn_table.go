@@ -36,8 +36,8 @@ func txnTableID(id string) string {
 
 // txnTable reads the table that list prints.
 type txnTable struct {
-	indent  string // of a table that was pasted into other text
-	idWidth int    // with the padding
+	indent  string // indent precedes each line if the table was pasted into other text.
+	idWidth int    // idWidth is the width of the ID column, including its padding.
 }
 
 // parseTxnTableHeader returns nil unless the line is the header of list.
