@@ -63,7 +63,8 @@ func AddOffsets(id string, ident Identity, group string) transport.Call {
 		Target: transport.TxnCoordinator(id),
 		New: func() kmsg.Request {
 			req := kmsg.NewPtrAddOffsetsToTxnRequest()
-			req.TransactionalID, req.Group = id, group
+			req.TransactionalID = id
+			req.Group = group
 			req.ProducerID, req.ProducerEpoch = ident.ID, ident.Epoch
 			return req
 		},

@@ -11,10 +11,11 @@ const OffsetsTopic = "__consumer_offsets"
 // Partition is where a transaction writes, and the coordinator then writes a marker: a partition of a topic,
 // or the offsets of a group.
 type Partition struct {
-	Topic string // or the group
+	Topic string // the topic's name, or the group's if IsGroup is true
 	Index int32
 }
 
+// groupIndex is the Index of a Partition that stands for a group's offsets.
 const groupIndex = -1
 
 // OffsetsOf returns the Partition that stands for a group's offsets.
@@ -39,7 +40,7 @@ func MayHaveLostLeader(then, now int32) bool { return then < 0 || now < then || 
 // small transaction does not allocate them.
 type PartitionMaps[V any] struct{ pool sync.Pool }
 
-// Set is (*m)[p] = v for a map that may be nil.
+// Set stores v under p in *m. If *m is nil, Set first takes a map from the pool, or makes one.
 func (ms *PartitionMaps[V]) Set(m *map[Partition]V, p Partition, v V) {
 	if *m == nil {
 		*m, _ = ms.pool.Get().(map[Partition]V)
@@ -50,7 +51,7 @@ func (ms *PartitionMaps[V]) Set(m *map[Partition]V, p Partition, v V) {
 	(*m)[p] = v
 }
 
-// Free sets *m to nil. A large map is not pooled, since clearing it would stay slow.
+// Free returns the map to the pool and sets *m to nil. A large map is not pooled, since clearing it would stay slow.
 func (ms *PartitionMaps[V]) Free(m *map[Partition]V) {
 	const large = 64
 	if *m != nil && len(*m) < large {

@@ -8,7 +8,7 @@ type Leaders map[Partition]int32
 // Registration is the result of adding partitions to a TV2 transaction before they are written to.
 type Registration struct {
 	Partitions map[Partition]Standing
-	Took       time.Duration // the request that succeeded
+	Took       time.Duration // the duration of the request that succeeded
 }
 
 // Standing is what a registration has done with a partition.

@@ -8,7 +8,9 @@ func MaxTag(timeoutMillis int32) int32 { return 2 * min(timeoutMillis/40, 50) }
 // it is no whole number of seconds, it is rounded up.
 func WithoutTag(reportedMillis int32) int32 {
 	missing := (1000 - reportedMillis%1000) % 1000
-	if whole := reportedMillis + missing; whole > 0 && missing <= MaxTag(whole) { // else it may have overflowed
+	whole := reportedMillis + missing
+	mayHaveOverflowed := whole <= 0
+	if !mayHaveOverflowed && missing <= MaxTag(whole) {
 		return whole
 	}
 	return reportedMillis

@@ -83,7 +83,7 @@ func currentTopic(ctx context.Context, tc *transport.Client, name string) (*tran
 	return nil, errors.New("the brokers do not agree on its partitions yet")
 }
 
-// LogStart is the offset of [Reader.Read] for a partition's first record.
+// LogStart is the offset that tells [Reader.Read] to begin at a partition's first record.
 const LogStart = -1
 
 // Read calls use with each chunk of a partition from an offset on, and with the offset after that chunk. A chunk has
@@ -91,25 +91,37 @@ const LogStart = -1
 // outside the log, it fails with OFFSET_OUT_OF_RANGE.
 func (r Reader) Read(ctx context.Context, partition int32, from, to int64, use func(records []*kgo.Record, next int64)) (err error) {
 	if from == LogStart {
-		if from, err = r.FirstOffset(ctx, partition); err != nil {
+		from, err = r.FirstOffset(ctx, partition)
+		if err != nil {
 			return err
 		}
 		use(nil, from)
 	}
 	for from < to {
-		var c chunk
-		if err := r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (_ bool, err error) {
-			if c, err = r.fetchFrom(ctx, leader, partition, from, true); err == nil && c.next <= from && from < c.lastStable {
-				c.next, err = c.lastStable, r.confirmGap(ctx, leader, partition, from, c.lastStable)
-			}
-			return errors.Is(err, transport.ErrLeaderMoved) || errors.Is(err, errWithheld), err
-		}); err != nil || c.next <= from {
+		c, err := r.nextChunk(ctx, partition, from)
+		if err != nil || c.next <= from {
 			return err
 		}
 		use(c.records, c.next)
 		from = c.next
 	}
 	return nil
+}
+
+// nextChunk fetches the committed records and markers at an offset. If compaction has left nothing between
+// that offset and the last stable offset, the chunk is empty and ends at the last stable offset.
+func (r Reader) nextChunk(ctx context.Context, partition int32, from int64) (chunk, error) {
+	var c chunk
+	err := r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (retry bool, err error) {
+		c, err = r.fetchFrom(ctx, leader, partition, from, true)
+		isEmpty := err == nil && c.next <= from
+		if isEmpty && from < c.lastStable {
+			c.next = c.lastStable
+			err = r.confirmGap(ctx, leader, partition, from, c.lastStable)
+		}
+		return errors.Is(err, transport.ErrLeaderMoved) || errors.Is(err, errWithheld), err
+	})
+	return c, err
 }
 
 var errWithheld = errors.New("the leader does not return its committed records yet")
@@ -127,11 +139,12 @@ func (r Reader) confirmGap(ctx context.Context, leader, partition int32, from, t
 // WriterAt returns the producer of the record at an offset, whether or not its transaction has ended. The
 // transactional ID is empty if the brokers do not list it for this user.
 func (r Reader) WriterAt(ctx context.Context, partition int32, offset int64) (producerID int64, transactionalID string, _ error) {
-	if err := r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (bool, error) {
+	err := r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (bool, error) {
 		batch, err := r.tc.BatchAt(ctx, leader, transport.Position{Topic: r.Name, Partition: partition, Offset: offset})
 		producerID = batch.ProducerID
 		return errors.Is(err, transport.ErrLeaderMoved), err
-	}); err != nil {
+	})
+	if err != nil {
 		return -1, "", err
 	}
 	responses, _ := r.tc.EveryBroker(ctx, transport.Call{New: func() kmsg.Request { return request.ListTransactions(producerID) }})

@@ -22,7 +22,7 @@ func withStepTimeout(ctx context.Context) (context.Context, context.CancelFunc) 
 	return context.WithTimeoutCause(ctx, stepTimeout, fmt.Errorf("no progress for %v", stepTimeout))
 }
 
-// Reader sends requests to the leaders of a topic, for as long as that keeps its ID.
+// Reader sends requests to the leaders of a topic, for as long as the topic keeps its ID.
 type Reader struct {
 	tc   *transport.Client
 	Name string
@@ -32,7 +32,8 @@ type Reader struct {
 // NewReader returns a reader of the topic that has a name and an ID.
 func NewReader(tc *transport.Client, name string, id [16]byte) Reader { return Reader{tc, name, id} }
 
-// HighWatermark returns that of one partition. Unlike [ListEnds], it does not depend on the others.
+// HighWatermark returns the high watermark of one partition. Unlike [ListEnds], it does not depend on the
+// other partitions.
 func (r Reader) HighWatermark(ctx context.Context, partition int32) (int64, error) {
 	return r.listOffset(ctx, partition, request.Latest, request.ReadUncommitted)
 }
@@ -54,8 +55,8 @@ func (r Reader) listOffset(ctx context.Context, partition int32, timestamp int64
 // chunk is the result of a fetch.
 type chunk struct {
 	records    []*kgo.Record
-	next       int64 // the offset of the fetch, if it has returned nothing
-	lastStable int64
+	next       int64 // the offset to fetch next; it is the requested offset if the fetch returned nothing
+	lastStable int64 // the partition's last stable offset
 }
 
 // fetchFrom returns committed records, and with keepsMarkers also the transactions' markers.

@@ -47,11 +47,13 @@ func (r Reader) TimeBefore(ctx context.Context, partition int32, offset int64) (
 func (r Reader) ScanSince(ctx context.Context, partition int32, from, to, millis int64) (offset int64, _ error) {
 	isRecent := func(r *kgo.Record) bool { return r.Timestamp.UnixMilli() >= millis }
 	for offset = from; offset < to; {
-		chunkStart, isFound := offset, false
+		chunkStart := offset
+		isFound := false
 		err := r.Read(ctx, partition, chunkStart, chunkStart+1, func(records []*kgo.Record, next int64) {
 			offset = next
 			if i := slices.IndexFunc(records, isRecent); i >= 0 {
-				offset, isFound = records[i].Offset, true
+				offset = records[i].Offset
+				isFound = true
 			}
 		})
 		isAtOpenTransaction := offset == chunkStart

@@ -67,11 +67,14 @@ func TakeSnapshot(ctx context.Context, tc *transport.Client, name string) (*Snap
 	for i := range s.Partitions {
 		group.Go(func() (err error) {
 			p := &s.Partitions[i]
-			if p.Start, err = s.listOffset(ctx, int32(i), request.Earliest, request.ReadUncommitted); err != nil {
+			p.Start, err = s.listOffset(ctx, int32(i), request.Earliest, request.ReadUncommitted)
+			if err != nil {
 				return err
 			}
-			// In this order, a transaction that ends in between does not count as open.
-			if p.HighWatermark, err = s.listOffset(ctx, int32(i), request.Latest, request.ReadUncommitted); err != nil {
+			// The high watermark is listed before the last stable offset, so that a transaction that ends
+			// between the two requests does not count as open.
+			p.HighWatermark, err = s.listOffset(ctx, int32(i), request.Latest, request.ReadUncommitted)
+			if err != nil {
 				return err
 			}
 			p.End, err = s.listOffset(ctx, int32(i), request.Latest, request.ReadCommitted)
@@ -94,7 +97,8 @@ func (s *Snapshot) Read(ctx context.Context, partition int32, from int64, use fu
 			return err
 		}
 		from = min(next, end)
-		if err := use(slices.DeleteFunc(records, func(r *kgo.Record) bool { return r.Offset >= end }), from); err != nil {
+		records = slices.DeleteFunc(records, func(r *kgo.Record) bool { return r.Offset >= end })
+		if err := use(records, from); err != nil {
 			return err
 		}
 	}
@@ -105,7 +109,8 @@ func (s *Snapshot) Read(ctx context.Context, partition int32, from int64, use fu
 func (s *Snapshot) Fetch(ctx context.Context, partition int32, offset int64) (records []*kgo.Record, next int64, err error) {
 	err = s.atLeader(ctx, partition, func(ctx context.Context, leader int32) (bool, error) {
 		c, err := s.fetchFrom(ctx, leader, partition, offset, false)
-		if records, next = c.records, c.next; err == nil && next <= offset { // a new leader may be behind
+		records, next = c.records, c.next
+		if err == nil && next <= offset { // a new leader may be behind
 			return true, fmt.Errorf("the leader returns nothing at offset %d", offset)
 		}
 		return errors.Is(err, transport.ErrLeaderMoved), err

@@ -17,7 +17,7 @@ type Topic struct {
 	ID         [16]byte
 	Err        error
 	Partitions int
-	// Replicas is the lowest number among the partitions, since one being reassigned has extra replicas.
+	// Replicas is the lowest number of replicas among the partitions, since a partition being reassigned has extra replicas.
 	Replicas int
 	// HasOfflinePartition is true if some partition has no leader.
 	HasOfflinePartition bool
@@ -70,8 +70,10 @@ func TopicsOf(resp kmsg.Response) map[string]Topic {
 				topic.Replicas = len(p.Replicas)
 			}
 			topic.HasOfflinePartition = topic.HasOfflinePartition || p.Leader < 0
-			if n := len(p.ISR); n < len(p.Replicas) && (topic.FewestInSync == 0 || n < topic.FewestInSync) {
-				topic.FewestInSync = n
+			inSync := len(p.ISR)
+			lacksReplica := inSync < len(p.Replicas)
+			if lacksReplica && (topic.FewestInSync == 0 || inSync < topic.FewestInSync) {
+				topic.FewestInSync = inSync
 			}
 		}
 		found[*t.Topic] = topic
@@ -114,7 +116,9 @@ func Forbidden(ctx context.Context, tc *transport.Client, op kmsg.ACLOperation, 
 		allows := func(op kmsg.ACLOperation) bool { return t.AuthorizedOperations&(1<<op) != 0 }
 		// A broker that describes the topic without listing DESCRIBE does not fill in the field.
 		isListed := t.ErrorCode == 0 && allows(kmsg.ACLOperationDescribe)
-		if t.Topic != nil && (t.ErrorCode == kerr.TopicAuthorizationFailed.Code || isListed && !allows(op)) {
+		mayNotDescribe := t.ErrorCode == kerr.TopicAuthorizationFailed.Code
+		lacksOperation := isListed && !allows(op)
+		if t.Topic != nil && (mayNotDescribe || lacksOperation) {
 			forbidden = append(forbidden, *t.Topic)
 		}
 	}
