@@ -37,15 +37,15 @@ type Collector struct {
 
 	mu       sync.Mutex // guards what follows; never held while a session, pool, loop, member, relay or view is called
 	counts   counts
-	retries  map[int16]float64                // by API key
-	dropped  map[string]float64               // records, by cause
-	sessions map[*txnsession.Session]struct{} // those in a transaction
+	retries  map[int16]float64                // the number of retries, by API key
+	dropped  map[string]float64               // the number of dropped records, by cause
+	sessions map[*txnsession.Session]struct{} // the sessions that are in a transaction
 	pools    map[*txnsession.Pool]struct{}
 	loops    map[*txnloop.Loop]struct{}
-	members  map[member.Observed]string // with their group
-	groups   map[string]*group          // those with a running loop or sink
+	members  map[member.Observed]string // the group's name for each running member
+	groups   map[string]*group          // the groups with a running loop or sink
 	relays   map[string]*relayGroup
-	views    map[state.AnyView]time.Time // with the start of their Run
+	views    map[state.AnyView]time.Time // when each running view's Run began
 }
 
 // New returns a collector. observe, if not nil, is passed each observation of a histogram. It must be
@@ -79,8 +79,11 @@ func (c *Collector) Gather() []Sample {
 		g.gather(all, name)
 		relays = slices.AppendSeq(relays, maps.Keys(g.running))
 	}
-	sessions, pools, loops := slices.Collect(maps.Keys(c.sessions)), slices.Collect(maps.Keys(c.pools)), slices.Collect(maps.Keys(c.loops))
-	members, views := maps.Clone(c.members), maps.Clone(c.views)
+	sessions := slices.Collect(maps.Keys(c.sessions))
+	pools := slices.Collect(maps.Keys(c.pools))
+	loops := slices.Collect(maps.Keys(c.loops))
+	members := maps.Clone(c.members)
+	views := maps.Clone(c.views)
 	c.mu.Unlock()
 
 	all.add(buildInfo, 1, version())

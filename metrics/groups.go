@@ -21,7 +21,7 @@ var (
 // group holds the counters of all running loops and sinks of a group.
 type group struct {
 	loops, sinks int
-	labels       []string // of its histogram, shared by all observations
+	labels       []string // the labels of the group's histogram, shared by all observations
 	lastCommit   time.Time
 
 	records, deadLetters, discarded, retries float64
@@ -58,7 +58,8 @@ func (g *group) gather(all series, name string) {
 	}
 }
 
-// gatherLoop lets the worst of a group's loops decide.
+// gatherLoop adds the gauges of one loop.
+// It lets the worst of a group's loops decide.
 func gatherLoop(all series, name string, st txnloop.Status) {
 	all.merge(math.Min, loopReady, oneIf(st.Ready), name)
 	all.merge(math.Max, loopFailing, oneIf(st.Err != nil), name)
@@ -88,12 +89,15 @@ func (c *Collector) countRuns(name string, loops, sinks int) {
 		put(&c.groups, name, &group{labels: []string{validLabel(name)}})
 	}
 	g := c.groups[name]
-	if g.loops, g.sinks = g.loops+loops, g.sinks+sinks; g.loops+g.sinks <= 0 {
+	g.loops += loops
+	g.sinks += sinks
+	if g.loops+g.sinks <= 0 {
 		delete(c.groups, name)
 	}
 }
 
-// update ignores what is reported after Run has returned, such as a misused Tx.
+// update calls change with a group's counters, under c.mu.
+// It ignores what is reported after Run has returned, such as a misused Tx.
 func (c *Collector) update(name string, change func(*group)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()

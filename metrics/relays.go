@@ -35,7 +35,8 @@ func (g *relayGroup) gather(all series, name string) {
 	}
 }
 
-// gatherRelay takes the maximum over the relays of a name, since they all count the same table.
+// gatherRelay adds the gauges of one relay.
+// It takes the maximum over the relays of a name, since they all count the same table.
 func gatherRelay(all series, name string, st outbox.Status) {
 	all.merge(math.Max, relayActive, oneIf(st.Active), name)
 	// Failed rows have their own metric. Here they would hide an outage that begins later.
@@ -47,7 +48,8 @@ func gatherRelay(all series, name string, st outbox.Status) {
 	}
 }
 
-// updateRelays ignores a name without a running relay.
+// updateRelays calls change with the relays of a name, under c.mu.
+// It ignores a name without a running relay.
 func (c *Collector) updateRelays(name string, change func(*relayGroup)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,7 +73,8 @@ func (c *Collector) OnRelayStart(r *outbox.Relay) {
 func (c *Collector) OnRelayStop(r *outbox.Relay, _ error) {
 	name := r.Name()
 	c.updateRelays(name, func(g *relayGroup) {
-		if delete(g.running, r); len(g.running) == 0 {
+		delete(g.running, r)
+		if len(g.running) == 0 {
 			delete(c.relays, name)
 		}
 	})

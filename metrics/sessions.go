@@ -34,7 +34,7 @@ type counts struct {
 // commonRequests are those whose retries have a series from the start.
 var commonRequests = []kmsg.Key{kmsg.InitProducerID, kmsg.Produce, kmsg.TxnOffsetCommit, kmsg.EndTxn}
 
-// gatherCounts is called with c.mu held.
+// gatherCounts adds the counters that last as long as the collector. c.mu must be held.
 func (c *Collector) gatherCounts(all series) {
 	all.add(transactions, c.counts.committed, "committed")
 	all.add(transactions, c.counts.aborted, "aborted")
@@ -58,7 +58,8 @@ func gatherOpen(all series, sessions []*txnsession.Session) {
 	var open, oldest float64
 	for _, s := range sessions {
 		if since := s.OpenSince(); !since.IsZero() {
-			open, oldest = open+1, max(oldest, time.Since(since).Seconds())
+			open++
+			oldest = max(oldest, time.Since(since).Seconds())
 		}
 	}
 	all.add(openTransactions, open)

@@ -12,16 +12,19 @@ import (
 
 var _ state.HookRun = (*Collector)(nil)
 
-// gatherTable takes the maximum, because two loops of a group may both report a partition during a rebalance.
+// gatherTable adds the gauges of one partition of a table.
+// It takes the maximum, because two loops of a group may both report a partition during a rebalance.
 func gatherTable(all series, name string, p txnloop.PartitionStatus) {
-	t, index := p.Table, strconv.Itoa(int(p.Partition))
+	t := p.Table
+	index := strconv.Itoa(int(p.Partition))
 	all.merge(math.Max, tableRestoring, oneIf(t.Restoring), name, p.Topic, index)
 	all.merge(math.Max, tableRemaining, float64(t.Remaining), name, p.Topic, index)
 	all.merge(math.Max, tableKeys, float64(t.Keys), name, p.Topic, index)
 	all.merge(math.Max, tableSize, float64(t.Bytes), name, p.Topic, index)
 }
 
-// gatherView lets the worst of a topic's views decide. Their sizes add up, since each has its own copy.
+// gatherView adds the gauges of one view.
+// It lets the worst of a topic's views decide. Their sizes add up, since each has its own copy.
 func gatherView(all series, topic string, st state.ViewStatus, startedAt time.Time) {
 	all.merge(math.Min, viewLoaded, oneIf(st.Loaded), topic)
 	all.merge(math.Max, viewFailing, oneIf(st.Err != nil), topic)
