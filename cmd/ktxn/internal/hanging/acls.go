@@ -35,7 +35,8 @@ func (c *Cluster) seesAll(ctx context.Context, r resource) error {
 	var err error = kerr.BrokerNotAvailable
 	for _, node := range c.brokers {
 		var hidden error
-		if hidden, err = (broker{c, node}).seesAll(ctx, r); err == nil {
+		hidden, err = (broker{c, node}).seesAll(ctx, r)
+		if err == nil {
 			return hidden
 		}
 	}

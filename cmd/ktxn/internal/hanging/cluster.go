@@ -165,16 +165,19 @@ func atLeaders[T any](ctx context.Context, c *Cluster, parts []Partition, q quer
 	set := func(p Partition, value T, code int16) {
 		mu.Lock()
 		defer mu.Unlock()
-		if res.errs[p] = kerr.ErrorForCode(code); code == 0 {
-			res.values[p] = value
-			delete(res.errs, p)
+		if code != 0 {
+			res.errs[p] = kerr.ErrorForCode(code)
+			return
 		}
+		res.values[p] = value
+		delete(res.errs, p)
 	}
 	for attempt := 0; ; attempt++ {
 		byLeader := make(map[int32][]Partition)
 		for _, p := range parts {
 			node, err := c.leader(p)
-			if res.errs[p] = cmp.Or(err, errOmitted); err == nil {
+			res.errs[p] = cmp.Or(err, errOmitted) // errOmitted stays unless the query sets a result or fails
+			if err == nil {
 				byLeader[node] = append(byLeader[node], p)
 			}
 		}

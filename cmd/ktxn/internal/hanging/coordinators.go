@@ -32,7 +32,7 @@ type Owner struct {
 	ID      string
 	State   string
 	Epoch   int16
-	Began   time.Time // of the current or last transaction; zero if there is none
+	Began   time.Time // the start of the current or last transaction; zero if there is none
 	Timeout time.Duration
 
 	partitions map[Partition]bool
@@ -97,7 +97,12 @@ func (c *Cluster) findOwners(ctx context.Context, producerIDs []int64) owners {
 	}
 	for attempt := 0; ; attempt++ {
 		found = c.listOwners(ctx, producerIDs, coveringIDs())
-		if found.doubt == nil || len(found.of) == len(producerIDs) || errors.Is(found.doubt, context.DeadlineExceeded) || !pause(ctx, attempt) {
+		isConclusive := found.doubt == nil || len(found.of) == len(producerIDs)
+		hasTimedOut := errors.Is(found.doubt, context.DeadlineExceeded)
+		if isConclusive || hasTimedOut {
+			return found
+		}
+		if !pause(ctx, attempt) {
 			return found
 		}
 		if _, err := c.load(ctx, offsetsTopic); err != nil { // for the brokers
@@ -152,7 +157,8 @@ func (c *Cluster) listOwners(ctx context.Context, producerIDs []int64, probes []
 	return found
 }
 
-// listOwners also returns the probes that the broker has coordinated both before and after the listing.
+// listOwners describes the transactional IDs that one broker has for the sorted producer IDs.
+// It also returns the probes that the broker has coordinated both before and after the listing.
 func (b broker) listOwners(ctx context.Context, producerIDs []int64, probes []string) (found []description, served map[string]bool, _ error) {
 	before, err := b.describe(ctx, probes)
 	if err != nil {

@@ -47,16 +47,20 @@ func (s *scan) findEvidence(ctx context.Context) {
 	}
 }
 
+// conclude sets the finding's Evidence, and its Outcome if the traces prove one, or Likely if they only suggest one.
 func (f *Finding) conclude(t *traces) {
 	if m := t.ending; m != nil && m.outcome == Commit { // only TV2 bumps the epoch to commit
-		f.Outcome, f.Evidence = Commit, "the same transaction has "+m.String()
+		f.Outcome = Commit
+		f.Evidence = "the same transaction has " + m.String()
 		return
 	}
 	switch outcome, evidence := f.weigh(t); {
 	case outcome == Abort:
-		f.Likely, f.Evidence = Abort, fmt.Sprintf("probably aborted, since %s; but with a client from before transaction version 2, that may be the next transaction's timeout", evidence)
+		f.Likely = Abort
+		f.Evidence = fmt.Sprintf("probably aborted, since %s; but with a client from before transaction version 2, that may be the next transaction's timeout", evidence)
 	case outcome == Commit && t.incomplete != nil:
-		f.Likely, f.Evidence = Commit, fmt.Sprintf("probably committed, since %s; but the search that would rule out an older client's later transaction is incomplete: %v", evidence, t.incomplete)
+		f.Likely = Commit
+		f.Evidence = fmt.Sprintf("probably committed, since %s; but the search that would rule out an older client's later transaction is incomplete: %v", evidence, t.incomplete)
 	default:
 		f.Outcome, f.Evidence = outcome, evidence
 	}
@@ -64,13 +68,17 @@ func (f *Finding) conclude(t *traces) {
 
 // weigh returns the outcome that the coordinator or an abort marker indicates, if any, and the evidence.
 func (f *Finding) weigh(t *traces) (outcome Outcome, evidence string) {
-	o, m, written := f.Owner, t.ending, time.UnixMilli(f.first.MaxTimestamp).Add(clockSlack)
+	o := f.Owner
+	m := t.ending
+	written := time.UnixMilli(f.first.MaxTimestamp).Add(clockSlack)
 	hasNextEpoch := o != nil && o.outcome() != "" && int(o.Epoch) == int(f.Epoch)+1
 	switch {
 	case hasNextEpoch && !o.Began.After(written):
-		outcome, evidence = o.outcome(), fmt.Sprintf("the coordinator has %s the transaction with epoch %d", o.outcome().past(), f.Epoch)
+		outcome = o.outcome()
+		evidence = fmt.Sprintf("the coordinator has %s the transaction with epoch %d", o.outcome().past(), f.Epoch)
 	case m != nil && !m.recordTime.After(written):
-		outcome, evidence = Abort, "the same transaction has "+m.String()
+		outcome = Abort
+		evidence = "the same transaction has " + m.String()
 	case m != nil:
 		return "", "a transaction with the same epoch but later timestamps has " + m.String()
 	case hasNextEpoch:

@@ -40,26 +40,26 @@ func (o Outcome) past() string {
 // Finding is a transaction that is open in a partition.
 type Finding struct {
 	Partition
-	Offset     int64 // of its first record, which identifies it
+	Offset     int64 // the offset of the transaction's first record, which identifies it
 	ProducerID int64
-	Epoch      int16  // of its last record
-	Group      string // in __consumer_offsets, whose offsets it holds
+	Epoch      int16  // the epoch of the transaction's last record
+	Group      string // in __consumer_offsets, the group whose offsets the transaction holds
 	Cause      Cause
 	Owner      *Owner // nil if the cause is Orphaned or Unidentified
 
-	// If the finding [Finding.NeedsMarker]:
-	Outcome  Outcome // if it is proven
-	Likely   Outcome // if it is not, but there are signs of it
+	// These fields are set only if [Finding.NeedsMarker] is true.
+	Outcome  Outcome // the proven outcome, if any
+	Likely   Outcome // the outcome that is not proven, but of which there are signs
 	Evidence string  // the proof, or why there is none
 
 	producer producer
 	topicID  [16]byte
-	preTV2   bool   // the cluster
-	doubt    error  // for Unidentified
-	first    *batch // nil if it is unreadable
+	preTV2   bool   // the cluster's transaction version is below 2
+	doubt    error  // why the transactional ID may be hidden, if the cause is Unidentified
+	first    *batch // the transaction's first batch; nil if it is unreadable
 	firstErr error
 
-	keys       []kmsg.OffsetCommitKey // of its records in __consumer_offsets
+	keys       []kmsg.OffsetCommitKey // the keys of the transaction's records in __consumer_offsets
 	hasAllKeys bool
 }
 
@@ -70,7 +70,8 @@ func (c *Cluster) newFinding(in Partition, p producer, all owners) *Finding {
 	}
 	switch o := f.Owner; {
 	case o == nil && all.doubt != nil:
-		f.Cause, f.doubt = Unidentified, all.doubt
+		f.Cause = Unidentified
+		f.doubt = all.doubt
 	case o == nil:
 		f.Cause = Orphaned
 	// An earlier transaction's marker may be missing even if the partition is listed. But then a
@@ -104,7 +105,8 @@ func (f *Finding) spansEpochs() bool { return f.first != nil && f.first.Producer
 // earlier one, whose marker is missing.
 func (f *Finding) MayDecideEarlier() bool { return f.followsOlderEpoch() || f.followsOlderRecords() }
 
-// followsOlderEpoch is false for a two-phase transaction that was merely kept across an epoch bump.
+// followsOlderEpoch reports whether the records begin with those of an earlier epoch's transaction.
+// It is false for a two-phase transaction that was merely kept across an epoch bump.
 func (f *Finding) followsOlderEpoch() bool {
 	return f.spansEpochs() || f.Cause == Open && f.first != nil && f.first.ProducerEpoch < f.Owner.Epoch
 }
@@ -112,7 +114,11 @@ func (f *Finding) followsOlderEpoch() bool {
 // followsOlderRecords reports whether the records may begin with an earlier transaction's of the same
 // epoch. The producer may also have set old timestamps.
 func (f *Finding) followsOlderRecords() bool {
-	return f.first != nil && (f.preTV2 || f.first.FirstSequence > 0) && time.UnixMilli(f.first.MaxTimestamp).Add(clockSlack).Before(f.Owner.Began)
+	if f.first == nil {
+		return false
+	}
+	mayReuseEpoch := f.preTV2 || f.first.FirstSequence > 0
+	return mayReuseEpoch && time.UnixMilli(f.first.MaxTimestamp).Add(clockSlack).Before(f.Owner.Began)
 }
 
 // Since returns when the transaction began. Once the coordinator no longer has it, only the

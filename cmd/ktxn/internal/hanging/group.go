@@ -50,7 +50,8 @@ func (s *scan) groupTopics(ctx context.Context) ([]string, error) {
 	return names, nil
 }
 
-// shareGroupTopics includes the default claim log, since members wait for open claims.
+// shareGroupTopics returns the topics in which the share group has offsets.
+// It includes the default claim log, since members wait for open claims.
 func (s *scan) shareGroupTopics(ctx context.Context) (names []string) {
 	resp, err := request.DescribeShareGroupOffsets(s.Group).RequestWith(ctx, s.cl)
 	if err != nil {
@@ -102,7 +103,8 @@ func (s *scan) findGroupsOf(ctx context.Context, parts []Partition) {
 		}
 		found, err := s.fetchPending(ctx, asked)
 		maps.Copy(s.groups, found)
-		if failed = cmp.Or(failed, err); err != nil { // a frozen broker costs one timeout
+		failed = cmp.Or(failed, err)
+		if err != nil { // a frozen broker costs one timeout
 			break
 		}
 	}
@@ -111,7 +113,7 @@ func (s *scan) findGroupsOf(ctx context.Context, parts []Partition) {
 	}
 }
 
-// listGroups returns those of the other brokers if one fails.
+// listGroups returns the names of all groups. If a broker fails, it returns the other brokers' groups and the error.
 func (c *Cluster) listGroups(ctx context.Context) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -119,7 +121,8 @@ func (c *Cluster) listGroups(ctx context.Context) ([]string, error) {
 	return listed.Groups(), err
 }
 
-// fetchPending omits the groups that have neither a committed nor a pending offset for their partitions, and those
+// fetchPending returns which of the given partitions have pending offsets, by group.
+// It omits the groups that have neither a committed nor a pending offset for their partitions, and those
 // that the principal may not describe. It names the partitions, because a coordinator lists only committed offsets.
 func (c *Cluster) fetchPending(ctx context.Context, asked pendingOffsets) (pendingOffsets, error) {
 	groups := make(map[string][]request.Topic, len(asked))
@@ -165,7 +168,9 @@ func pendingOf(g kmsg.OffsetFetchResponseGroup) (pending []Partition, hasOffsets
 			if rp.ErrorCode == kerr.UnstableOffsetCommit.Code {
 				pending = append(pending, Partition{rt.Topic, rp.Partition})
 			}
-			hasOffsets = hasOffsets || rp.ErrorCode == 0 && rp.Offset >= 0
+			if rp.ErrorCode == 0 && rp.Offset >= 0 {
+				hasOffsets = true
+			}
 		}
 	}
 	slices.SortFunc(pending, Partition.compare)

@@ -26,7 +26,8 @@ func (b *batch) isControl() bool { return b.Attributes&0x20 != 0 }
 
 func (b *batch) nextOffset() int64 { return b.FirstOffset + int64(b.LastOffsetDelta) + 1 }
 
-// outcome returns that of a marker. It is empty for other batches, and for a marker that compaction has emptied.
+// outcome returns the outcome that a marker records. It is empty for other batches,
+// and for a marker that compaction has emptied.
 func (b *batch) outcome() Outcome {
 	var record kmsg.Record
 	var key kmsg.ControlRecordKey
@@ -42,7 +43,8 @@ func (b *batch) outcome() Outcome {
 	return ""
 }
 
-// splitBatches stops at a truncated batch, with which a response may end, or at an older message format.
+// splitBatches parses the batches of a fetch response.
+// It stops at a truncated batch, with which a response may end, or at an older message format.
 func splitBatches(raw []byte) (batches []*batch) {
 	const lengthAt, lengthEnd, magicAt = 8, 12, 16
 	for len(raw) > magicAt && raw[magicAt] == 2 {
@@ -54,7 +56,8 @@ func splitBatches(raw []byte) (batches []*batch) {
 		if !b.isControl() {
 			b.Records = nil
 		}
-		batches, raw = append(batches, b), raw[size:]
+		batches = append(batches, b)
+		raw = raw[size:]
 	}
 	return batches
 }
@@ -109,12 +112,15 @@ func (c *Cluster) readFirstBatch(ctx context.Context, f *Finding) error {
 	return nil
 }
 
+// readKeys collects the keys of the offsets that the finding's producer has written in a fetched part of
+// __consumer_offsets. The first key names the finding's group.
 func (f *Finding) readKeys(rp *kmsg.FetchResponseTopicPartition) {
 	fp, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{Offset: f.Offset, Topic: f.Topic, Partition: f.Index}, rp, kgo.DefaultDecompressor(), nil)
 	for _, r := range fp.Records {
 		var key kmsg.OffsetCommitKey
 		if r.ProducerID == f.ProducerID && key.ReadFrom(r.Key) == nil {
-			f.keys, f.Group = append(f.keys, key), cmp.Or(f.Group, key.Group)
+			f.keys = append(f.keys, key)
+			f.Group = cmp.Or(f.Group, key.Group)
 			f.hasAllKeys = r.Timestamp.UnixMilli() >= f.producer.LastTimestamp
 		}
 	}

@@ -38,7 +38,8 @@ func (s *scan) addOffsets(ctx context.Context, read []Partition) ([]Partition, e
 	parts := slices.Clone(read)
 	for _, in := range s.partitionsOf(offsetsTopic) {
 		if !slices.Contains(read, in) && (s.Group == "" || in == s.storeOf(s.Group)) {
-			s.forOffsets[in], parts = true, append(parts, in)
+			s.forOffsets[in] = true
+			parts = append(parts, in)
 		}
 	}
 	slices.SortFunc(parts, Partition.compare)
@@ -78,7 +79,9 @@ func (s *scan) dropOtherGroups() {
 			return false
 		}
 		for _, key := range f.keys {
-			if _, known := s.groups[key.Group]; known || s.Group == "" && slices.Contains(s.Topics, key.Topic) {
+			_, isGroupInScope := s.groups[key.Group]
+			isTopicInScope := s.Group == "" && slices.Contains(s.Topics, key.Topic)
+			if isGroupInScope || isTopicInScope {
 				f.Group = key.Group
 				return false
 			}
@@ -94,10 +97,12 @@ func (s *scan) checkUnreadableOffsets(ctx context.Context) {
 		return
 	}
 	t := s.topics[offsetsTopic]
-	cause, denied := cmp.Or(t.err, errOmitted), make(map[Partition]bool)
+	cause := cmp.Or(t.err, errOmitted)
+	denied := make(map[Partition]bool)
 	for in := range s.forOffsets {
 		if errors.Is(s.failed[in], errNeedsRead) {
-			cause, denied[in] = kerr.TopicAuthorizationFailed, true
+			cause = kerr.TopicAuthorizationFailed
+			denied[in] = true
 			delete(s.failed, in)
 		}
 	}
@@ -117,7 +122,10 @@ func (s *scan) checkUnreadableOffsets(ctx context.Context) {
 func (s *scan) stayPending(ctx context.Context, groups pendingOffsets) []string {
 	for poll := 1; ; poll++ {
 		maps.DeleteFunc(groups, func(_ string, pending []Partition) bool { return len(pending) == 0 })
-		if len(groups) == 0 || poll == pendingPolls || !pendingInterval.Sleep(ctx, poll) {
+		if len(groups) == 0 || poll == pendingPolls {
+			break
+		}
+		if !pendingInterval.Sleep(ctx, poll) {
 			break
 		}
 		now, err := s.fetchPending(ctx, groups)

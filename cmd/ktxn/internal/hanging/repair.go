@@ -102,7 +102,9 @@ func (c *Cluster) writeMarker(ctx context.Context, f *Finding, outcome Outcome) 
 		return fmt.Errorf("nothing was written: %w", err)
 	}
 	m := kmsg.NewWriteTxnMarkersRequestMarker()
-	m.ProducerID, m.ProducerEpoch, m.Committed, m.TransactionVersion = f.ProducerID, f.Epoch, outcome == Commit, 0
+	m.ProducerID, m.ProducerEpoch = f.ProducerID, f.Epoch
+	m.Committed = outcome == Commit
+	m.TransactionVersion = 0
 	m.CoordinatorEpoch = max(f.producer.CoordinatorEpoch, 0) // a higher one would fence the coordinator; -1 before the first marker
 	m.Topics = []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: f.Topic, Partitions: []int32{f.Index}}}
 	req := kmsg.NewPtrWriteTxnMarkersRequest()

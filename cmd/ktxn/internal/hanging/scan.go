@@ -17,11 +17,13 @@ import (
 
 // Scope selects the transactions of a scan.
 type Scope struct {
-	Topics []string // all, if there is no Group either
+	Topics []string // the topics to scan; all topics if both Topics and Group are empty
 	Group  string   // adds its offsets and the topics that it reads; without it, Topics include their groups' offsets
 
-	Partition *int32 // of the only topic, without its groups' offsets
-	Offset    *int64
+	// Partition, if set, limits the scan to one partition of the only topic, without its groups' offsets.
+	Partition *int32
+	// Offset, if set, limits the scan to transactions that begin at this offset.
+	Offset *int64
 
 	// OlderThan omits younger transactions, unless they need a marker.
 	OlderThan time.Duration
@@ -32,7 +34,7 @@ type Scope struct {
 // Gap is a part of the scope that could not be examined.
 type Gap struct {
 	Topic      string  // empty if the gap is not about one topic
-	Partitions []int32 // none: all
+	Partitions []int32 // empty if the gap covers all of the topic's partitions
 	Reason     string
 }
 
@@ -40,7 +42,7 @@ type Gap struct {
 type Examined struct {
 	Partitions int
 	Topics     []string
-	Groups     []string // whose offsets were queried
+	Groups     []string // the groups whose offsets were queried
 	// Except is what ACLs may have hidden. It is no Gap, because nothing shows that it exists, and a principal
 	// with just its application's ACLs would never get a complete scan.
 	Except []string
@@ -68,11 +70,12 @@ type scan struct {
 	Report
 	failed map[Partition]error
 
-	groups     pendingOffsets     // those in the scope; nil if it is the whole cluster or one partition
+	groups     pendingOffsets     // the groups in the scope; nil if the scope is the whole cluster or one partition
 	forOffsets map[Partition]bool // the partitions that are scanned only for the sake of groups
 }
 
-// Scan changes nothing. Its requests grow with the number of brokers and findings, and by a few for
+// Scan reports the open transactions in a scope, and what it could not examine. It changes nothing.
+// Its requests grow with the number of brokers and findings, and by a few for
 // every 500 partitions or groups.
 func (c *Cluster) Scan(ctx context.Context, scope Scope) (Report, error) {
 	s := &scan{Cluster: c, Scope: scope, failed: make(map[Partition]error), forOffsets: make(map[Partition]bool)}
@@ -88,7 +91,8 @@ func (c *Cluster) Scan(ctx context.Context, scope Scope) (Report, error) {
 	if len(s.Findings) > 0 {
 		bounded, cancel := context.WithTimeout(ctx, requestTimeout)
 		defer cancel()
-		if s.TransactionVersion, err = s.nc.TransactionVersion(bounded); err != nil {
+		s.TransactionVersion, err = s.nc.TransactionVersion(bounded)
+		if err != nil {
 			return Report{}, fmt.Errorf("reading the transaction version: %w", err)
 		}
 	}
@@ -108,13 +112,15 @@ func (c *Cluster) Scan(ctx context.Context, scope Scope) (Report, error) {
 
 // resolve returns the partitions in the scope.
 func (s *scan) resolve(ctx context.Context) (parts []Partition, _ error) {
-	names, readsTopics := s.Topics, false
+	names := s.Topics
+	readsTopics := false
 	if s.Group != "" {
 		read, err := s.groupTopics(ctx)
 		if err != nil {
 			return nil, err
 		}
-		names, readsTopics = slices.Concat(names, read), len(read) > 0
+		names = slices.Concat(names, read)
+		readsTopics = len(read) > 0
 	}
 	if s.Group == "" || len(names) > 0 {
 		loaded, err := s.load(ctx, names...)
@@ -191,12 +197,15 @@ func (s *scan) findOpen(ctx context.Context, parts []Partition) map[Partition][]
 	return open.values
 }
 
+// fail records the errors of partitions that could not be examined.
 func (s *scan) fail(errs ...map[Partition]error) {
 	for _, byPartition := range errs {
 		maps.Copy(s.failed, byPartition)
 	}
 }
 
+// classify looks up the owners of the open transactions, and adds a finding for each transaction that
+// OlderThan does not omit.
 func (s *scan) classify(ctx context.Context, open map[Partition][]producer) {
 	var ids []int64
 	for _, producers := range open {
@@ -210,7 +219,10 @@ func (s *scan) classify(ctx context.Context, open map[Partition][]producer) {
 	all := s.findOwners(ctx, ids)
 	for in, producers := range open {
 		for _, p := range producers {
-			if f := s.newFinding(in, p, all); f.Owner == nil || f.NeedsMarker() || !s.omitIfYoung(f, f.Owner.Began) {
+			f := s.newFinding(in, p, all)
+			mayBeOmitted := f.Owner != nil && !f.NeedsMarker()
+			isOmitted := mayBeOmitted && s.omitIfYoung(f, f.Owner.Began)
+			if !isOmitted {
 				s.Findings = append(s.Findings, f)
 			}
 		}
@@ -218,7 +230,9 @@ func (s *scan) classify(ctx context.Context, open map[Partition][]producer) {
 	slices.SortFunc(s.Findings, func(a, b *Finding) int { return cmp.Or(a.compare(b.Partition), cmp.Compare(a.Offset, b.Offset)) })
 }
 
-// omitIfYoung is false for a time far in the future, so that a wrong clock cannot hide a transaction.
+// omitIfYoung reports whether a transaction is younger than OlderThan, and if so updates OldestOmitted for a
+// partition that may hold something of the scope.
+// It returns false for a time far in the future, so that a wrong clock cannot hide a transaction.
 func (s *scan) omitIfYoung(f *Finding, began time.Time) bool {
 	age := time.Since(began).Abs()
 	if age < s.OlderThan && s.mayHoldScope(f.Partition) {
@@ -254,9 +268,11 @@ func (s *scan) readFirstBatches(ctx context.Context) {
 	_ = reads.Wait() // they return no error
 }
 
-// reportExamined counts a partition of __consumer_offsets only if it has something of the scope.
+// reportExamined fills in Examined.
+// It counts a partition of __consumer_offsets only if it has something of the scope.
 func (s *scan) reportExamined(parts []Partition) {
-	e, stores := &s.Examined, make(map[Partition]bool)
+	e := &s.Examined
+	stores := make(map[Partition]bool) // the partitions that store the examined groups' offsets
 	groups := slices.Collect(maps.Keys(s.groups))
 	for _, f := range s.Findings {
 		if s.forOffsets[f.Partition] && f.Group != "" {
@@ -266,10 +282,14 @@ func (s *scan) reportExamined(parts []Partition) {
 	slices.Sort(groups)
 	for _, group := range slices.Compact(groups) {
 		if in := s.storeOf(group); s.failed[in] == nil {
-			e.Groups, stores[in] = append(e.Groups, group), true
+			e.Groups = append(e.Groups, group)
+			stores[in] = true
 		}
 	}
-	parts = slices.DeleteFunc(parts, func(p Partition) bool { return s.failed[p] != nil || s.forOffsets[p] && !stores[p] })
+	parts = slices.DeleteFunc(parts, func(p Partition) bool {
+		isOutsideScope := s.forOffsets[p] && !stores[p]
+		return s.failed[p] != nil || isOutsideScope
+	})
 	e.Partitions = len(parts)
 	e.Topics = topicsOf(slices.DeleteFunc(parts, func(p Partition) bool { return s.forOffsets[p] }))
 }
@@ -280,7 +300,8 @@ func (s *scan) reportFailed() {
 	for _, p := range sortedKeys(s.failed) {
 		key := [2]string{p.Topic, fmt.Sprint(s.failed[p])}
 		if _, has := index[key]; !has {
-			index[key], s.Gaps = len(s.Gaps), append(s.Gaps, Gap{Topic: key[0], Reason: key[1]})
+			index[key] = len(s.Gaps)
+			s.Gaps = append(s.Gaps, Gap{Topic: key[0], Reason: key[1]})
 		}
 		gap := &s.Gaps[index[key]]
 		gap.Partitions = append(gap.Partitions, p.Index)

@@ -16,14 +16,15 @@ import (
 )
 
 const (
-	// readLimit is for each partition whose leader remembers the producer.
+	// readLimit is how many bytes a search may read in each partition whose leader remembers the producer.
 	readLimit = 64 << 20
-	// guessLimit is for all other partitions of the topic together. A leader forgets a producer after a day.
+	// guessLimit is how many bytes it may read in all other partitions of the topic together.
+	// A leader forgets a producer after a day.
 	guessLimit = 16 << 20
 )
 
-// lookBack is how long before the transaction's first record a search starts. The second is for a
-// marker whose records the first has missed, and is Kafka's default limit for a transaction.
+// lookBack is how long before the transaction's first record a search starts. The second duration is for a
+// marker whose records the first pass has missed, and is Kafka's default limit for a transaction.
 var lookBack = []time.Duration{clockSlack, 15 * time.Minute}
 
 var errReadLimit = errors.New("the marker is too far from the transaction's start")
@@ -34,7 +35,7 @@ type marker struct {
 	offset     int64
 	epoch      int16
 	outcome    Outcome
-	recordTime time.Time // of the first of those records that was read
+	recordTime time.Time // the timestamp of the first batch of those records that was read
 }
 
 func (m *marker) String() string {
@@ -43,10 +44,10 @@ func (m *marker) String() string {
 
 // traces is what other partitions show about the epoch of a transaction.
 type traces struct {
-	ending     *marker   // has the next epoch, and follows records with this one
-	unbumped   []*marker // have the epoch of their records: this one or the next
+	ending     *marker   // a marker that has the next epoch, and follows records with this one
+	unbumped   []*marker // the markers that have the epoch of their records: this one or the next
 	nextIsUsed bool      // some leader has appended records with the next epoch
-	incomplete error
+	incomplete error     // why the search may have missed traces, or nil
 }
 
 // search finds the traces of transactions in the whole cluster.
@@ -59,8 +60,10 @@ type search struct {
 	done       map[[2]int64]*traces // by producer ID and epoch
 }
 
+// loadProducers queries the leaders of all partitions for what they remember of the lost transactions' producers.
 func (s *search) loadProducers(ctx context.Context) {
-	s.remembered, s.done = make(map[int64]map[Partition]producer), make(map[[2]int64]*traces)
+	s.remembered = make(map[int64]map[Partition]producer)
+	s.done = make(map[[2]int64]*traces)
 	for _, f := range s.lost {
 		s.remembered[f.ProducerID] = make(map[Partition]producer)
 	}
@@ -87,6 +90,7 @@ func firstError(errs map[Partition]error) error {
 	return fmt.Errorf("%s: %w", in, transport.DeniedTopic(errs[in], kmsg.ACLOperationRead, in.Topic))
 }
 
+// tracesOf searches partitions for the markers of a finding's producer and epoch. It caches the result.
 func (s *search) tracesOf(ctx context.Context, f *Finding) *traces {
 	if s.remembered == nil {
 		s.loadProducers(ctx)
@@ -99,14 +103,22 @@ func (s *search) tracesOf(ctx context.Context, f *Finding) *traces {
 	s.done[key] = t
 	remembered := s.remembered[f.ProducerID]
 	for _, p := range remembered {
-		t.nextIsUsed = t.nextIsUsed || p.ProducerEpoch == int32(f.Epoch)+1 && (hasOpenTxn(p) || p.LastSequence >= 0)
+		hasNextEpoch := p.ProducerEpoch == int32(f.Epoch)+1
+		hasWritten := hasOpenTxn(p) || p.LastSequence >= 0
+		if hasNextEpoch && hasWritten {
+			t.nextIsUsed = true
+		}
 	}
 	likely := slices.DeleteFunc(sortedKeys(remembered), func(in Partition) bool {
 		p := remembered[in]
 		return p.ProducerEpoch < int32(f.Epoch) || p.ProducerEpoch == int32(f.Epoch) && hasOpenTxn(p)
 	})
-	guessed := slices.DeleteFunc(s.partitionsOf(f.Topic), func(in Partition) bool { _, has := remembered[in]; return has })
-	parts, guessBudget := slices.Concat(likely, guessed), guessLimit
+	guessed := slices.DeleteFunc(s.partitionsOf(f.Topic), func(in Partition) bool {
+		_, has := remembered[in]
+		return has
+	})
+	parts := slices.Concat(likely, guessed)
+	guessBudget := guessLimit
 	for _, back := range lookBack {
 		starts := s.startsSince(ctx, slices.SortedFunc(slices.Values(parts), Partition.compare), max(0, f.first.MaxTimestamp-back.Milliseconds()))
 		t.incomplete = cmp.Or(t.incomplete, firstError(starts.errs))
@@ -116,7 +128,8 @@ func (s *search) tracesOf(ctx context.Context, f *Finding) *traces {
 			if !has || start < 0 {
 				continue
 			}
-			r, budget := reader{traces: t, in: in, txn: f}, new(readLimit)
+			r := reader{traces: t, in: in, txn: f}
+			budget := new(readLimit)
 			if _, isLikely := remembered[in]; !isLikely {
 				budget = &guessBudget
 			}
@@ -182,10 +195,15 @@ type reader struct {
 	in  Partition
 	txn *Finding
 
-	first, last   *batch // of the producer's records since its previous marker or epoch
+	// first is the producer's first batch of records since its previous marker or epoch, and last is its
+	// latest batch of records.
+	first, last *batch
+	// missedRecords is true if a marker with the next epoch came before any of the producer's records,
+	// so that the read may have begun too late.
 	missedRecords bool
 }
 
+// read passes the producer's batches from an offset on to add, and subtracts the fetched bytes from budget.
 func (r *reader) read(ctx context.Context, c *Cluster, offset int64, budget *int) error {
 	for *budget > 0 {
 		rp, err := c.fetch(ctx, r.in, offset, fetchBytes)
@@ -224,14 +242,17 @@ func (r *reader) add(b *batch) bool {
 		r.last = b
 		return true
 	case r.first == nil || b.outcome() == "":
-		r.missedRecords = r.missedRecords || ahead == 1 && r.last == nil
+		if ahead == 1 && r.last == nil {
+			r.missedRecords = true
+		}
 		r.first = nil
 		return true
 	}
 	m := &marker{r.in, b.FirstOffset, b.ProducerEpoch, b.outcome(), time.UnixMilli(r.first.MaxTimestamp)}
 	switch {
 	case b.ProducerEpoch == r.first.ProducerEpoch:
-		r.unbumped, r.first = append(r.unbumped, m), nil
+		r.unbumped = append(r.unbumped, m)
+		r.first = nil
 		return b.ProducerEpoch == r.txn.Epoch
 	case b.PartitionLeaderEpoch > r.last.PartitionLeaderEpoch+1:
 		// The partition may have been without a leader, and have lost the marker as well.
