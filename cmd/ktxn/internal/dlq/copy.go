@@ -63,7 +63,8 @@ func (c *Copy) WasSentFor(group string) bool {
 	return slices.ContainsFunc(c.history, func(d delivery) bool { return d.group == group || d.group == "" })
 }
 
-// parseCopy returns nil for a record that no replay has written.
+// parseCopy reads a copy and its history from a record.
+// It returns nil for a record that no replay has written.
 func parseCopy(r *kgo.Record) *Copy {
 	group := replaytag.AddresseeOf(r)
 	_, hasOrigin := replaytag.OriginOf(r)

@@ -103,7 +103,8 @@ func (gs *Groups) OwnerOf(l Letter) (owner string) {
 	if l.Group != "" || gs.MayBeHidden || gs.Err != nil {
 		return l.Group
 	}
-	name, isOurs := l.Connector(), !l.isFromConnect()
+	name := l.Connector()
+	isOurs := !l.isFromConnect()
 	for _, g := range gs.byTopic[l.SourceTopic] {
 		isNamed := g.name == "connect-"+name || isOurs && g.name == name
 		switch {

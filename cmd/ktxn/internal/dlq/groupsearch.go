@@ -85,7 +85,8 @@ func (s *groupSearch) list(ctx context.Context) (all []group, _ error) {
 	for _, l := range listed.Sorted() {
 		all = append(all, group{name: l.Group, kind: groupKind(strings.ToLower(l.GroupType)), isEmpty: l.State == "Empty"})
 	}
-	if err = s.unlessHidden(err); err != nil {
+	err = s.unlessHidden(err)
+	if err != nil {
 		return all, fmt.Errorf("listing groups: %w", err)
 	}
 	return all, nil
@@ -119,7 +120,8 @@ func (s *groupSearch) describe(ctx context.Context, groups []group) (failed erro
 		var names []string
 		for i := range groups {
 			if g := &groups[i]; q.appliesTo(g) {
-				batch[g.name], names = g, append(names, g.name)
+				batch[g.name] = g
+				names = append(names, g.name)
 			}
 		}
 		if len(names) > 0 {

@@ -31,6 +31,7 @@ type keyState struct {
 	isReplaced bool
 }
 
+// sighting is the last record that was read for a key in one partition.
 type sighting struct {
 	Place
 
@@ -101,6 +102,7 @@ func settledSnapshot(ctx context.Context, tc *transport.Client, topic string) (*
 	}
 }
 
+// see updates the sightings of the watched keys with records, which must be in log order.
 func (t *Latest) see(records []*kgo.Record, _ int64) error {
 	for _, r := range records {
 		if key := t.keys[sha256.Sum256(r.Key)]; key != nil && r.Key != nil {
@@ -127,11 +129,13 @@ func (t *Latest) Replace(l Letter) error {
 	if at < 0 || key.last[at].Offset < l.SourceOffset { // compaction removes a tombstone too
 		return OutdatedError("its record is no longer in " + t.topic + ", so its key may have been deleted")
 	}
-	source, home := key.last[at], PartitionOf(l.Key, len(t.read))
+	source := key.last[at]
+	home := PartitionOf(l.Key, len(t.read))
 	for _, s := range key.last {
 		isNewer := s.Offset > l.SourceOffset
 		if s.Partition != source.Partition { // offsets cannot order these
-			isNewer = s.Partition == home || s.millis > source.millis || s.millis == source.millis && s.value != source.value
+			conflictsAtSameTime := s.millis == source.millis && s.value != source.value
+			isNewer = s.Partition == home || s.millis > source.millis || conflictsAtSameTime
 		}
 		if isNewer {
 			return OutdatedError(fmt.Sprintf("its key has a newer record at %s/%d/%d", t.topic, s.Partition, s.Offset))

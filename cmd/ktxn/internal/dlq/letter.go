@@ -48,9 +48,9 @@ type Letter struct {
 	*kgo.Record
 
 	SourceTopic     string
-	SourcePartition int32 // -1 if it is missing or invalid
-	SourceOffset    int64 // likewise
-	// Group has failed to process the record. It is empty if the letter does not store it.
+	SourcePartition int32 // -1 if the header is missing or invalid
+	SourceOffset    int64 // -1 if the header is missing or invalid
+	// Group is the group that failed to process the record. It is empty if the letter does not name one.
 	Group string
 
 	format *format
@@ -61,11 +61,13 @@ type Letter struct {
 func Parse(r *kgo.Record) Letter {
 	l := Letter{Record: r, SourcePartition: -1, SourceOffset: -1}
 	for i, h := range slices.Backward(r.Headers) {
-		if l.format = formatOf(h); l.format == nil {
+		l.format = formatOf(h)
+		if l.format == nil {
 			continue
 		}
 		l.SourceTopic = string(h.Value)
-		l.SourcePartition, l.SourceOffset = int32(l.sourceNumber("partition", 32)), l.sourceNumber("offset", 64)
+		l.SourcePartition = int32(l.sourceNumber("partition", 32))
+		l.SourceOffset = l.sourceNumber("offset", 64)
 		// A group before the topic is from an earlier failure. Spring keeps that failure's topic too, so
 		// without one, a tool has reordered the headers.
 		if l.isSpring() && !slices.ContainsFunc(r.Headers[:i], func(h kgo.RecordHeader) bool { return formatOf(h) != nil }) {
@@ -116,7 +118,8 @@ func lastValue(headers []kgo.RecordHeader, key string) string {
 	return ""
 }
 
-// sourceNumber returns -1 for a header that is missing or invalid.
+// sourceNumber returns the number in a header that describes the source record, or -1 if the header is
+// missing or invalid. Spring writes it in big-endian binary, and the other formats in decimal.
 func (l Letter) sourceNumber(name string, bits int) int64 {
 	switch value := l.header(l.format.source + name); {
 	case !l.isSpring():

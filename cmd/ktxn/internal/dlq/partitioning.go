@@ -68,9 +68,9 @@ type placedKey struct {
 
 // fit counts the keys that are not where a hasher puts them today.
 type fit struct {
-	moved      int   // they would be there with fewer partitions
-	movedSince int64 // the oldest timestamp of those
-	strays     int   // no number of partitions explains them
+	moved      int   // the number of keys that the hasher would put where they are with fewer partitions
+	movedSince int64 // the oldest timestamp of the moved keys
+	strays     int   // the number of keys that no partition count explains
 }
 
 // NewPlacement returns an empty Placement for a topic with that many partitions.
@@ -80,7 +80,9 @@ func NewPlacement(partitions int) *Placement {
 
 // Add notes that a key was written to a partition at some time.
 func (p *Placement) Add(key []byte, partition int32, millis int64) {
-	at, n, placed := int(partition), p.partitions, placedKey{sha256.Sum256(key), partition}
+	at := int(partition)
+	n := p.partitions
+	placed := placedKey{sha256.Sum256(key), partition}
 	if at == n-1 {
 		p.lastSince = min(p.lastSince, millis)
 	}
@@ -91,6 +93,7 @@ func (p *Placement) Add(key []byte, partition int32, millis int64) {
 	p.luckNow /= float64(n)
 	p.luckEver *= 1 - float64(at)/float64(n) // a random hash misses for all counts with probability at/n
 	for i, hash := range hashers {
+		// Find the highest partition count with which this hasher puts the key where it is.
 		count := n
 		for count > at && hash(key, count) != at {
 			count--
@@ -99,7 +102,8 @@ func (p *Placement) Add(key []byte, partition int32, millis int64) {
 		case count == at:
 			f.strays++
 		case count < n:
-			if f.moved++; f.moved == 1 || millis < f.movedSince {
+			f.moved++
+			if f.moved == 1 || millis < f.movedSince {
 				f.movedSince = millis
 			}
 		}
@@ -131,7 +135,9 @@ func (p *Placement) Growth() Growth {
 	const unlikely = 0.001
 	const movedPerStray = 10 // so that a record from another client does not hide the growth
 	for i, f := range p.fits {
-		if f.moved+f.strays == 0 && (i == 0 || p.luckNow < unlikely) {
+		explainsEveryKey := f.moved+f.strays == 0
+		isJavaDefault := i == 0
+		if explainsEveryKey && (isJavaDefault || p.luckNow < unlikely) {
 			return NotGrown
 		}
 	}

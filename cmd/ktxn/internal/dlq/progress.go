@@ -24,7 +24,7 @@ const defaultClaimLog = "ktxn-claims"
 // progress is what a group's offsets show about one partition.
 type progress struct {
 	next     int64             // the group has consumed every offset below it
-	finished []scheduler.Range // and these
+	finished []scheduler.Range // the group has also consumed the offsets in these ranges
 	// provenFrom is the first offset from which the group cannot have consumed anything else. doubt says why
 	// the offsets between next and it are uncertain.
 	provenFrom int64
@@ -35,7 +35,8 @@ func (p progress) hasConsumed(offset int64) bool {
 	return offset < p.next || slices.ContainsFunc(p.finished, func(r scheduler.Range) bool { return r.From <= offset && offset < r.To })
 }
 
-// readProgress omits the partitions in which the group has no offset.
+// readProgress returns a group's progress in a topic, by partition.
+// It omits the partitions in which the group has no offset.
 func readProgress(ctx context.Context, cl *kgo.Client, tc *transport.Client, g group, topic string) (map[int32]progress, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
@@ -54,7 +55,8 @@ func readProgress(ctx context.Context, cl *kgo.Client, tc *transport.Client, g g
 	return found, nil
 }
 
-// consumerProgress requires stable offsets, because a stopped member's last transaction may still commit.
+// consumerProgress returns a consumer group's progress in a topic.
+// It requires stable offsets, because a stopped member's last transaction may still commit.
 func consumerProgress(ctx context.Context, adm *kadm.Client, group, topic string) (map[int32]progress, error) {
 	offsets, err := adm.FetchOffsets(kadm.RequireStable(ctx), group)
 	if err != nil {
@@ -71,14 +73,16 @@ func consumerProgress(ctx context.Context, adm *kadm.Client, group, topic string
 		metadata, err := offsetmeta.Decode(o.Metadata)
 		p := progress{next: o.At, finished: metadata.Finished.Ranges}
 		if err != nil {
-			p.provenFrom, p.doubt = math.MaxInt64, err.Error()
+			p.provenFrom = math.MaxInt64
+			p.doubt = err.Error()
 		}
 		found[partition] = p
 	}
 	return found, nil
 }
 
-// shareProgress needs the claim log for a proof. Members finish records in any order, and brokers store the
+// shareProgress returns a share group's progress in a topic.
+// It needs the claim log for a proof. Members finish records in any order, and brokers store the
 // start offset with a delay, so a group may have processed any record above that offset.
 func shareProgress(ctx context.Context, adm *kadm.Client, tc *transport.Client, group, topic string) (map[int32]progress, error) {
 	described, err := adm.DescribeShareGroupOffsets(ctx, group)
@@ -106,7 +110,8 @@ func claimedProgress(o kadm.ShareOffset, claimed []claimlog.PartitionStatus, dou
 	p := progress{next: o.StartOffset, provenFrom: math.MaxInt64, doubt: doubt}
 	for _, c := range claimed {
 		if c.Topic == o.Topic && c.Partition == o.Partition {
-			p.next, p.provenFrom = max(p.next, c.DoneBelow), c.LastDone+1
+			p.next = max(p.next, c.DoneBelow)
+			p.provenFrom = c.LastDone + 1
 		}
 	}
 	return p

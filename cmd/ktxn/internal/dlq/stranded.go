@@ -23,7 +23,7 @@ type Copies struct {
 	Snapshot *query.Snapshot
 
 	readers  Readers
-	progress map[string]map[int32]progress // of the stopped readers
+	progress map[string]map[int32]progress // the stopped readers' progress, by group and partition
 	latest   map[firstCopy]*Copy
 	// lacksTimestamps reports that brokers have overwritten timestamps that --keep-timestamps had restored.
 	lacksTimestamps bool
@@ -59,7 +59,9 @@ func FindCopies(ctx context.Context, cl *kgo.Client, tc *transport.Client, reade
 		}
 		cs.progress[g.name] = found
 		for partition, p := range found {
-			if lowest, ok := from[partition]; (only == "" || only == g.name) && (!ok || p.next < lowest) {
+			isSelected := only == "" || only == g.name
+			lowest, ok := from[partition]
+			if isSelected && (!ok || p.next < lowest) {
 				from[partition] = p.next
 			}
 		}
@@ -69,7 +71,8 @@ func FindCopies(ctx context.Context, cl *kgo.Client, tc *transport.Client, reade
 	}
 	// Behind an open transaction there may be a later copy. Without it, the earlier one would be sent again twice.
 	var err error
-	if cs.Snapshot, err = settledSnapshot(ctx, tc, readers.topic); err != nil {
+	cs.Snapshot, err = settledSnapshot(ctx, tc, readers.topic)
+	if err != nil {
 		return nil, err
 	}
 	for i, p := range cs.Snapshot.Partitions {
@@ -84,25 +87,30 @@ func FindCopies(ctx context.Context, cl *kgo.Client, tc *transport.Client, reade
 	cs.addressed = make(map[addressedRecord]*Copy)
 	for _, c := range cs.latest {
 		cs.addressed[addressedRecord{cs.keyOf(c.fingerprint), c.Group()}] = c
-		if cs.assess(c); c.isStranded && (only == "" || only == c.Group()) {
+		cs.assess(c)
+		if c.isStranded && (only == "" || only == c.Group()) {
 			cs.letters[cs.keyOf(c.fingerprint)] = new(candidates)
 		}
 	}
 	return cs, nil
 }
 
+// see stores the copies among records, which must be in log order. A copy replaces the one it was made from.
 func (cs *Copies) see(records []*kgo.Record, _ int64) error {
 	const logAppendTime = 1
 	for _, r := range records {
 		if c := parseCopy(r); c != nil {
 			cs.latest[firstCopy{Place{r.Partition, c.history[0].offset}, c.fingerprint.content}] = c
-			cs.lacksTimestamps = cs.lacksTimestamps || r.Attrs.TimestampType() == logAppendTime && lastValue(r.Headers, timestampHeader) == ""
+			if !cs.lacksTimestamps && r.Attrs.TimestampType() == logAppendTime {
+				cs.lacksTimestamps = lastValue(r.Headers, timestampHeader) == ""
+			}
 		}
 	}
 	return nil
 }
 
-// assess needs proof only for the latest copy. The earlier ones had theirs when they were sent again, and their
+// assess decides whether a copy is stranded, and sets its Doubt if the group's progress does not prove that.
+// It needs proof only for the latest copy. The earlier ones had theirs when they were sent again, and their
 // groups may have been deleted since.
 func (cs *Copies) assess(c *Copy) {
 	for _, d := range c.history {
@@ -111,11 +119,14 @@ func (cs *Copies) assess(c *Copy) {
 		}
 	}
 	p, hasOffset := cs.progress[c.Group()][c.Partition]
-	if c.isStranded = hasOffset; c.Offset < p.provenFrom {
+	c.isStranded = hasOffset
+	if c.Offset < p.provenFrom {
 		c.Doubt = p.doubt
 	}
 }
 
+// keyOf returns the fingerprint by which copies and letters are paired. It omits the timestamp if brokers have
+// overwritten any.
 func (cs *Copies) keyOf(f fingerprint) fingerprint {
 	if cs.lacksTimestamps {
 		f.millis = 0
@@ -176,7 +187,8 @@ func (cs *Copies) AddLetter(l Letter, owner string) {
 		same.byOwner = make(map[string][]*candidate)
 	}
 	c := &candidate{place: l.Place(), sourceTopic: l.SourceTopic}
-	same.all, same.byOwner[owner] = append(same.all, c), append(same.byOwner[owner], c)
+	same.all = append(same.all, c)
+	same.byOwner[owner] = append(same.byOwner[owner], c)
 }
 
 // Stranded returns the stranded copies of the added letters in log order, including those with a Doubt. It
@@ -194,10 +206,12 @@ func (cs *Copies) Stranded(successor string) (stranded []*Copy) {
 			continue
 		}
 		var letter *candidate
-		owner, isSent := c.history[0].group, c.WasSentFor(successor)
+		owner := c.history[0].group
+		isSent := c.WasSentFor(successor)
 		// Any other copy may be for a group that has a dead-letter topic of its own.
 		mayBeReassigned := c.isStranded || isSent || len(c.history) > 1
-		if letter, same.byOwner[owner] = takeLast(same.byOwner[owner]); letter == nil && mayBeReassigned {
+		letter, same.byOwner[owner] = takeLast(same.byOwner[owner])
+		if letter == nil && mayBeReassigned {
 			letter, same.all = takeLast(same.all)
 		}
 		if letter != nil && c.isStranded && !isSent {
