@@ -70,7 +70,8 @@ func run(ctx context.Context, name, program string, args ...string) (credentials
 	defer cancel()
 	var stdout, stderr output
 	cmd := exec.CommandContext(ctx, program, args...)
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &stdout, &stderr, time.Second
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	cmd.WaitDelay = time.Second
 	var found credentials
 	switch err := cmd.Run(); {
 	case ctx.Err() != nil:

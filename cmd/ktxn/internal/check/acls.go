@@ -104,7 +104,8 @@ func (c *checker) permitsGroup(ctx context.Context) error {
 	return errNoCoordinator
 }
 
-// checkIDs needs a request of its own, since Kafka reports no authorized operations for transactional
+// checkIDs checks the WRITE ACL on the loop's transactional IDs.
+// It needs a request of its own, since Kafka reports no authorized operations for transactional
 // IDs. It ends the transaction of an unused ID with an invalid producer ID. A broker checks the ACL
 // first, and then rejects that without storing anything.
 func (c *checker) checkIDs(ctx context.Context) {
@@ -123,7 +124,8 @@ func (c *checker) checkIDs(ctx context.Context) {
 			MaxVersion: 3, // v5 needs transaction version 2
 			New: func() kmsg.Request {
 				req := kmsg.NewPtrEndTxnRequest()
-				req.TransactionalID, req.ProducerID, req.ProducerEpoch = base+"ktxn-check-"+rand.Text(), -1, -1
+				req.TransactionalID = base + "ktxn-check-" + rand.Text()
+				req.ProducerID, req.ProducerEpoch = -1, -1
 				return req
 			},
 		})
@@ -138,7 +140,8 @@ func (c *checker) checkIDs(ctx context.Context) {
 	c.acl(kmsg.ACLOperationWrite, ids, err, "")
 }
 
-// checkRepairACLs checks those that are optional, and only matter if the cluster can lose markers.
+// checkRepairACLs checks the ACLs for repairing lost markers. They are optional,
+// and only matter if the cluster can lose markers.
 func (c *checker) checkRepairACLs(ctx context.Context) {
 	const inexact = "a lost marker there cannot be told from another producer's open transaction"
 	for _, name := range c.Outputs {
@@ -153,7 +156,8 @@ func (c *checker) checkRepairACLs(ctx context.Context) {
 	})
 	if err == nil {
 		ops := operations(resp.(*kmsg.DescribeClusterResponse).ClusterAuthorizedOperations)
-		if err = ops.permits(kmsg.ACLOperationAlter); ops == 0 { // as it is without DESCRIBE
+		err = ops.permits(kmsg.ACLOperationAlter)
+		if ops == 0 { // a principal without DESCRIBE gets no operations
 			err = errDenied
 		}
 	}

@@ -43,7 +43,9 @@ func (c *checker) checkChangelog(ctx context.Context) {
 
 // checkChangelogTopic reports whether the partitions can be examined. An operator needs no WRITE ACL for that.
 func (c *checker) checkChangelogTopic(ctx context.Context, topics changelog.Topics) bool {
-	name, t, log := "changelog "+c.Changelog, c.describeTopic(ctx, c.Changelog), topicResource(c.Changelog)
+	name := "changelog " + c.Changelog
+	t := c.describeTopic(ctx, c.Changelog)
+	log := topicResource(c.Changelog)
 	if !errors.Is(t.err, kerr.UnknownTopicOrPartition) {
 		c.acl(kmsg.ACLOperationRead, log, t.permits(kmsg.ACLOperationRead), "")
 		c.acl(kmsg.ACLOperationWrite, log, t.permits(kmsg.ACLOperationWrite), "")
@@ -104,9 +106,12 @@ func (c *checker) addPartition(index int, f changelog.Finding) {
 	}
 	switch {
 	case f.Verdict == changelog.Undecided:
-		r.Status, r.Detail = Unverified, r.Detail+" read; "+f.Reason
+		r.Status = Unverified
+		r.Detail += " read; " + f.Reason
 	case f.Verdict == changelog.Mismatch:
-		r.Status, r.Detail, r.Fix = Missing, r.Detail+"; it does not belong to the group's offset: "+f.Reason, f.Remedy
+		r.Status = Missing
+		r.Detail += "; it does not belong to the group's offset: " + f.Reason
+		r.Fix = f.Remedy
 	case f.Verdict == changelog.MatchesWhileActive:
 		r.Detail += "; the group is committing, and the values fit the changelog's last checkpoint"
 	case f.Offset < 0:

@@ -58,10 +58,11 @@ type Loop struct {
 	IDPrefix        string
 	Share           bool
 	ClaimLog        string
-	// Changelog is that of the loop's table, if it has one. The loop then has at most one input.
+	// Changelog is the changelog topic of the loop's table, if it has one.
+	// The loop then has at most one input.
 	Changelog   string
 	ExpireAfter time.Duration
-	// Principal is the client's, for the commands that grant ACLs.
+	// Principal is the client's principal, for the commands that grant ACLs.
 	Principal string
 }
 

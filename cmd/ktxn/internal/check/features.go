@@ -27,7 +27,8 @@ func (all versions) have(key kmsg.Key, version int16) bool {
 func (c *checker) checkCluster(ctx context.Context) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*requestTimeout)
 	defer cancel()
-	if c.brokers, err = c.tc.Brokers(ctx); err != nil {
+	c.brokers, err = c.tc.Brokers(ctx)
+	if err != nil {
 		return fmt.Errorf("listing the brokers: %w", err)
 	}
 	if len(c.brokers) == 0 {
@@ -45,7 +46,8 @@ func (c *checker) checkCluster(ctx context.Context) (err error) {
 	for _, k := range []netclient.Capability{
 		netclient.TransactionsV2, netclient.TwoPhaseCommit, netclient.KeepPrepared, netclient.TxnHeartbeat, netclient.ShareGroups, netclient.TxnShareAcks,
 	} {
-		if supports[k], err = c.nc.Supports(ctx, k); err != nil {
+		supports[k], err = c.nc.Supports(ctx, k)
+		if err != nil {
 			return fmt.Errorf("cannot tell whether the cluster supports %s: %w", k, err)
 		}
 	}
@@ -71,7 +73,8 @@ func (c *checker) checkCluster(ctx context.Context) (err error) {
 	c.feature("transactional acknowledgements", c.hasShareAcks, false, unreleased+"; use a claim log", "")
 
 	// Every broker has just responded, so this waits for nothing. Without an ID, it looks up no coordinator.
-	if c.mayLoseMarkers = c.tc.MayLoseMarkers(ctx, ""); c.mayLoseMarkers {
+	c.mayLoseMarkers = c.tc.MayLoseMarkers(ctx, "")
+	if c.mayLoseMarkers {
 		c.add("lost markers", Warning, "a broker runs Kafka 4.3 or later; 4.3 and 4.4 lose the marker of a partition without a leader",
 			"replicate every topic, restart one broker at a time, and run ktxn hanging after an outage")
 	} else {

@@ -58,7 +58,8 @@ func (c *checker) checkTopic(ctx context.Context, name string, op kmsg.ACLOperat
 	return t
 }
 
-// checkGroupType adds a result only for a conflict, or if it cannot tell.
+// checkGroupType checks that no group of another kind has the loop's group name.
+// It adds a result only for a conflict, or if it cannot tell.
 func (c *checker) checkGroupType(ctx context.Context) {
 	name := "group " + c.Group
 	responses, err := c.sendToEach(ctx, transport.Call{
@@ -89,7 +90,9 @@ var errNotListed = errors.New("not every broker has listed its groups")
 func (c *checker) checkDeadLetters(ctx context.Context) {
 	const limit = "max.message.bytes"
 	name := "topic " + c.DeadLetters
-	if slices.Contains(c.Inputs, c.DeadLetters) || c.Share && c.DeadLetters == c.ClaimLog {
+	isInput := slices.Contains(c.Inputs, c.DeadLetters)
+	isClaimLog := c.Share && c.DeadLetters == c.ClaimLog
+	if isInput || isClaimLog {
 		c.add(name, Missing, "the dead-letter topic must not be an input topic or the claim log", "use another topic")
 		return
 	}
@@ -126,7 +129,8 @@ func (c *checker) checkDeadLetters(ctx context.Context) {
 	}
 }
 
-// checkShareSettings follows the loop's rule: a default that skips records or delivers aborted ones
+// checkShareSettings checks the share group's offset reset and isolation level.
+// It follows the loop's rule: a default that skips records or delivers aborted ones
 // must be replaced, if only by the same value.
 func (c *checker) checkShareSettings(ctx context.Context) {
 	settings, err := c.settings(ctx, kmsg.ConfigResourceTypeGroupConfig, c.Group)
@@ -149,7 +153,9 @@ func (c *checker) checkShareSettings(ctx context.Context) {
 }
 
 func (c *checker) checkClaimLog(ctx context.Context) {
-	name, t, log := "claim log "+c.ClaimLog, c.describeTopic(ctx, c.ClaimLog), topicResource(c.ClaimLog)
+	name := "claim log " + c.ClaimLog
+	t := c.describeTopic(ctx, c.ClaimLog)
+	log := topicResource(c.ClaimLog)
 	exists := !errors.Is(t.err, kerr.UnknownTopicOrPartition)
 	switch {
 	case c.hasShareAcks && t.err != nil:

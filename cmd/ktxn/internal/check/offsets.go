@@ -19,7 +19,7 @@ import (
 // ErrInputUnknown means that a changelog cannot be checked unless its input topic is named.
 var ErrInputUnknown = errors.New("--changelog needs --topic")
 
-// deriveInput takes the only topic in which the group has offsets.
+// deriveInput sets Inputs to the only topic in which the group has offsets.
 func (c *checker) deriveInput(ctx context.Context) error {
 	switch topics, err := c.offsetTopics(ctx); {
 	case ctx.Err() != nil:
@@ -84,7 +84,8 @@ func (c *checker) offsetsIn(topic string, id [16]byte) changelog.OffsetFunc {
 	}
 }
 
-// offsetOf follows the loop's rule: metadata counts only for the topic and the offset that it names.
+// offsetOf decodes a committed offset and its metadata.
+// It follows the loop's rule: metadata counts only for the topic and the offset that it names.
 func offsetOf(p kmsg.OffsetFetchResponseTopicPartition, topicID [16]byte) (scheduler.Offset, error) {
 	o := scheduler.Offset{Position: scheduler.Position{Offset: p.Offset}}
 	if err := kerr.ErrorForCode(p.ErrorCode); err != nil {
@@ -93,7 +94,8 @@ func offsetOf(p kmsg.OffsetFetchResponseTopicPartition, topicID [16]byte) (sched
 	m, err := offsetmeta.Decode(transport.Text(p.Metadata))
 	isOtherTopic := m.TopicID != topicID && m.TopicID != [16]byte{} && topicID != [16]byte{}
 	if err == nil && m.Offset == p.Offset && !isOtherTopic {
-		o.Finished, o.Checkpoint = m.Finished, m.Sections[changelog.Section]
+		o.Finished = m.Finished
+		o.Checkpoint = m.Sections[changelog.Section]
 	}
 	return o, err
 }

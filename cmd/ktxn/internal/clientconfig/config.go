@@ -66,11 +66,13 @@ func (s *settings) config() (_ *Config, err error) {
 		return nil, err
 	}
 	c := &Config{Seeds: seeds, Opts: []kgo.Opt{kgo.ClientID(clientID)}, settings: s}
-	if c.protocol, err = s.protocol(prefix); err != nil {
+	c.protocol, err = s.protocol(prefix)
+	if err != nil {
 		return nil, err
 	}
 	if c.protocol.hasSASL() {
-		if c.auth, err = s.authentication(seeds); err != nil {
+		c.auth, err = s.authentication(seeds)
+		if err != nil {
 			return nil, err
 		}
 		c.Opts = append(c.Opts, kgo.SASL(c.auth.mechanism))

@@ -99,7 +99,8 @@ func withoutKeyLength(der []byte) ([]byte, error) {
 }
 
 func decryptPBES2(info encryptedKeyInfo, password string) (_ []byte, err error) {
-	if info.Scheme.Parameters.FullBytes, err = withoutKeyLength(info.Scheme.Parameters.FullBytes); err != nil {
+	info.Scheme.Parameters.FullBytes, err = withoutKeyLength(info.Scheme.Parameters.FullBytes)
+	if err != nil {
 		return nil, err
 	}
 	der, err := asn1.Marshal(info)

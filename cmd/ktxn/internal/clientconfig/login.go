@@ -61,7 +61,8 @@ func (s *settings) readLogin(mechanism string) (m loginModule, err error) {
 		m = modules[max(0, slices.IndexFunc(modules, serves))]
 		s.expandSystemProperties(m.options)
 	case from.isSet():
-		if m, err = parseJAAS(s.get(jaasProperty).value); err != nil {
+		m, err = parseJAAS(s.get(jaasProperty).value)
+		if err != nil {
 			return m, fmt.Errorf("%s: %w", from.source, err)
 		}
 	}

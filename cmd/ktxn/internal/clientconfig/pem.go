@@ -26,10 +26,12 @@ func parsePEM(text string) (store certStore, _ error) {
 		block := &pem.Block{Type: m[1]}
 		body := strings.Join(strings.Fields(strings.ReplaceAll(m[2], `\n`, "")), "")
 		if headers := pemEncryption.FindStringSubmatch(body); headers != nil {
-			block.Headers, body = map[string]string{"DEK-Info": headers[1]}, body[len(headers[0]):]
+			block.Headers = map[string]string{"DEK-Info": headers[1]}
+			body = body[len(headers[0]):]
 		}
 		var err error
-		switch block.Bytes, err = base64.StdEncoding.DecodeString(body); {
+		block.Bytes, err = base64.StdEncoding.DecodeString(body)
+		switch {
 		case err != nil:
 			return store, fmt.Errorf("the %s is not valid base64; copy it again", block.Type)
 		case strings.HasSuffix(block.Type, "PRIVATE KEY"):

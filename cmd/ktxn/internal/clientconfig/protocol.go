@@ -67,13 +67,15 @@ var brokerHost = regexp.MustCompile(`^[\w.:%-]+$`)
 // parseBrokers reads bootstrap.servers, whose entries may begin with a listener's name.
 func parseBrokers(brokers setting) (seeds []string, prefix protocol, _ error) {
 	for entry := range strings.SplitSeq(brokers.value, ",") {
-		if entry = strings.TrimSpace(entry); entry == "" {
+		entry = strings.TrimSpace(entry)
+		if entry == "" {
 			continue
 		}
 		addr := entry
 		if name, rest, ok := strings.Cut(entry, "://"); ok {
 			addr = rest
-			if name = strings.ToUpper(name); slices.Contains(Protocols[1:], name) {
+			name = strings.ToUpper(name)
+			if slices.Contains(Protocols[1:], name) {
 				prefix = protocol(name)
 			}
 		}

@@ -83,7 +83,8 @@ func readAllowed(file, allowed setting) (string, error) {
 // splitList returns the items of a list with commas.
 func splitList(list string) (items []string) {
 	for item := range strings.SplitSeq(list, ",") {
-		if item = strings.TrimSpace(item); item != "" {
+		item = strings.TrimSpace(item)
+		if item != "" {
 			items = append(items, item)
 		}
 	}

@@ -44,18 +44,21 @@ func (s *settings) authentication(seeds []string) (none authentication, err erro
 	case given.isSet() && !slices.Contains(Mechanisms, name):
 		return none, fmt.Errorf("%s is %s, which is not supported; %s", given.source, Quote(given.value), otherListenerAdvice)
 	}
-	if name == mechanismOAuth || name == mechanismIAM || !s.passwordOverridesLogin() {
-		if s.login, err = s.readLogin(name); err != nil {
+	isTokenBased := name == mechanismOAuth || name == mechanismIAM
+	if isTokenBased || !s.passwordOverridesLogin() {
+		s.login, err = s.readLogin(name)
+		if err != nil {
 			return none, err
 		}
 	}
 	switch served := moduleMechanisms[s.login.class]; {
-	case slices.Contains(served, mechanismKerberos) && name != mechanismOAuth && name != mechanismIAM:
+	case slices.Contains(served, mechanismKerberos) && !isTokenBased:
 		return none, kerberosError(s.login.from)
 	case s.login.class != "" && served == nil:
 		return none, fmt.Errorf("%s: %s is not supported; %s", s.login.from.source, s.login.class, otherListenerAdvice)
 	}
-	switch name = cmp.Or(name, s.impliedMechanism()); {
+	name = cmp.Or(name, s.impliedMechanism())
+	switch {
 	case name == mechanismIAM, name == mechanismOAuth && s.hasIAMTokenHandler():
 		return s.iamAuthentication(seeds)
 	case name == mechanismOAuth:

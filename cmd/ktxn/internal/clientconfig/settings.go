@@ -70,7 +70,8 @@ func loadSettings(flags map[string]Flag, getenv func(string) string) (*settings,
 }
 
 func (s *settings) parseFile(text string) (err error) {
-	if s.file, err = parseProperties(text); err != nil {
+	s.file, err = parseProperties(text)
+	if err != nil {
 		return fmt.Errorf("%s: %w", s.path, err)
 	}
 	for name, value := range s.file {

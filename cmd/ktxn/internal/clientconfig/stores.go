@@ -76,7 +76,8 @@ func readDirectory(dir setting, password storePassword) (all certStore, _ error)
 func readStore(from setting, password storePassword) (store certStore, err error) {
 	content := []byte(from.value)
 	if strings.HasSuffix(from.property, ".location") {
-		if content, err = from.readFile(); err != nil {
+		content, err = from.readFile()
+		if err != nil {
 			return store, err
 		}
 	}

@@ -38,12 +38,14 @@ type tlsDialer struct {
 func (s *settings) tlsDialer() (_ *tlsDialer, err error) {
 	d := new(tlsDialer)
 	if trust := s.get(trustProperties...); trust.isSet() {
-		if d.roots, err = readRoots(trust, s.storePassword("ssl.truststore.password")); err != nil {
+		d.roots, err = readRoots(trust, s.storePassword("ssl.truststore.password"))
+		if err != nil {
 			return nil, err
 		}
 	}
 	if cert, key := s.get(certProperties...), s.get(keyProperties...); cert.isSet() || key.isSet() {
-		if d.certificates, err = s.clientCertificates(cert, key); err != nil {
+		d.certificates, err = s.clientCertificates(cert, key)
+		if err != nil {
 			return nil, err
 		}
 	}
