@@ -21,7 +21,7 @@ const (
 	batchClosed                     // accepts no more records, but is not ready to be sent
 	batchReady                      // its bytes are final
 	batchSent                       // in a request
-	batchAccepted                   // by the leader; older batches may still await a response
+	batchAccepted                   // the leader has accepted it; older batches may still await a response
 	batchFailed                     // will not be sent again
 )
 
@@ -36,16 +36,16 @@ type batch struct {
 	state batchState
 	recs  []promisedRecord
 	buf   []byte            // the encoded records, compressed or not
-	ctxs  []context.Context // of the records
+	ctxs  []context.Context // the records' contexts that can be canceled: see watchContext
 	since time.Time         // when the first record was added
 
-	firstMillis, maxMillis int64 // timestamps of the records
+	firstMillis, maxMillis int64 // the first record's timestamp, and the largest timestamp
 	codec                  kgo.CompressionCodecType
 	header                 [headerLen]byte
 
 	// Set when the batch is closed.
 	numRecords int
-	plainLen   int // of buf before compression
+	plainLen   int // the length of buf before compression
 
 	seq        int32
 	numbered   bool // seq is set
@@ -53,7 +53,7 @@ type batch struct {
 	finishing  bool // a worker is compressing or checksumming it
 
 	req       *request                            // the current or most recent request
-	sentLen   int                                 // of buf when it was sent
+	sentLen   int                                 // the length of buf when it was sent
 	response  *kmsg.ProduceResponseTopicPartition // its part of req's response, while that is being handled
 	retries   int
 	uncounted int  // retries that RecordRetries does not limit
@@ -175,10 +175,13 @@ func (b *batch) divide(cuts ...int) {
 		b.failTransaction(fmt.Errorf("%w, and the batch cannot be divided: %w", responseError(b.response), err))
 		return
 	}
-	p, from := b.p, 0
+	p := b.p
+	from := 0
 	parts := make([]*batch, 0, len(cuts)+1)
 	for _, to := range append(cuts, len(b.recs)) {
-		parts, from = append(parts, b.part(recs[from:to], addSequence(b.seq, from))), to
+		part := b.part(recs[from:to], addSequence(b.seq, from))
+		parts = append(parts, part)
+		from = to
 	}
 	b.freeBuf()
 	records.put(b.recs)
@@ -193,6 +196,8 @@ func (b *batch) divide(cuts ...int) {
 	}
 }
 
+// part returns a closed batch of recs, which are some of b's records, with the sequence number seq. It
+// inherits b's age, contexts and retry counts.
 func (b *batch) part(recs []plainRecord, seq int32) *batch {
 	part := &batch{
 		p: b.p, state: batchClosed, since: b.since, ctxs: slices.Clone(b.ctxs), seq: seq, numbered: true,

@@ -40,7 +40,8 @@ func (s *stickyBytes) PartitionByBackup(r *kgo.Record, n int, backup kgo.TopicBa
 	const overhead = 7 // approximate encoding overhead of a record
 	size := int(userSize(r)) + overhead
 	if size >= s.bytesLeft || s.partition >= n {
-		s.partition, s.bytesLeft = preferIdle(backup), bytesPerChoice
+		s.partition = preferIdle(backup)
+		s.bytesLeft = bytesPerChoice
 	}
 	s.bytesLeft -= size
 	return s.partition
@@ -52,7 +53,8 @@ func preferIdle(backup kgo.TopicBackupIter) (chosen int) {
 	for backup.Rem() > 0 {
 		partition, waiting := backup.Next()
 		weight := 1 / float64(1+waiting)
-		if total += weight; rand.Float64()*total < weight {
+		total += weight
+		if rand.Float64()*total < weight {
 			chosen = partition
 		}
 	}

@@ -21,8 +21,10 @@ func varintLen(v int64) int {
 	return (bits.Len64(uint64(v<<1)^uint64(v>>63)|1) + 6) / 7
 }
 
+// bytesLen returns the encoded length of n bytes with their length prefix.
 func bytesLen(n int) int { return varintLen(int64(n)) + n }
 
+// nullableLen returns the number of bytes that appendNullable adds for b.
 func nullableLen(b []byte) int {
 	if b == nil {
 		return 1

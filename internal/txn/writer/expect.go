@@ -27,7 +27,8 @@ func (tx *transaction) addExpected(leaders coordinator.Leaders) {
 		return
 	}
 	t := tx.w.topic(tx.expected)
-	if !t.useCachedMetadata(tx.w) || len(t.metadata.Partitions) == 0 {
+	isKnown := t.useCachedMetadata(tx.w)
+	if !isKnown || len(t.metadata.Partitions) == 0 {
 		return
 	}
 	p := t.partitionIn(tx, 0)

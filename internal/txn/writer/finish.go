@@ -73,7 +73,8 @@ func (w *Writer) finishBatch(b *batch, c kgo.Compressor) {
 	w.mu.Lock()
 	defer w.unlockAndSend()
 	b.compressed = true
-	final, seq := b.state == batchClosed && b.numbered, b.seq
+	final := b.state == batchClosed && b.numbered
+	seq := b.seq
 	if final {
 		w.mu.Unlock()
 		b.writeHeader(b.p.tx.id, b.p.tx.epoch, seq)

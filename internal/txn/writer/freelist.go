@@ -19,7 +19,7 @@ const (
 // that go unused for sweepInterval are released.
 type freeList[T any] struct {
 	smallest int // capacity of the first class
-	limit    int // maximum for elements
+	limit    int // the largest total capacity that the list keeps
 	clear    func([]T)
 
 	mu       sync.Mutex

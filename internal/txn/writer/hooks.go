@@ -50,7 +50,9 @@ func (h *hooks) add(hook kgo.Hook) {
 	}
 }
 
-// buffered gives r headers of its own if a hook changes them. Records often share theirs, with each
+// buffered passes r to the OnProduceRecordBuffered hooks.
+//
+// It gives r headers of its own if a hook changes them. Records often share theirs, with each
 // other or with the input, and a tracer overwrites its header in place: a record that is not encoded
 // yet would get the next one's trace.
 func (h *hooks) buffered(r *kgo.Record) {

@@ -17,9 +17,12 @@ import (
 func (p *partition) findLeader() {
 	w := p.tx.w
 	metadata := w.cluster.CachedTopic(p.topic.name) // nil if the topic has not been used recently
-	if metadata != nil && p.recreated(metadata) && !p.switchTopic(metadata.ID) {
-		p.tx.fail(p.topic.rejectionError(p.errorf(errRecreated)), false)
-		return
+	if metadata != nil && p.recreated(metadata) {
+		switched := p.switchTopic(metadata.ID)
+		if !switched {
+			p.tx.fail(p.topic.rejectionError(p.errorf(errRecreated)), false)
+			return
+		}
 	}
 	leader, err := int32(-1), error(nil)
 	switch {
@@ -94,11 +97,13 @@ func (p *partition) pauseAfterMetadata() time.Duration {
 // the sink would scan all partitions once per timer
 // (TestRejectedPartitionsAreRetriedTogether).
 func (q *request) backOff(p *partition, d time.Duration) {
-	p.paused, p.pause = true, d
+	p.paused = true
+	p.pause = d
 	if q.backingOff == nil {
 		q.backingOff = make(map[time.Duration][]*partition)
 	}
-	if q.backingOff[d] = append(q.backingOff[d], p); len(q.backingOff[d]) > 1 {
+	q.backingOff[d] = append(q.backingOff[d], p)
+	if len(q.backingOff[d]) > 1 { // the first partition has set the timer
 		return
 	}
 	time.AfterFunc(d, func() {
@@ -127,7 +132,8 @@ func (p *partition) resume() {
 // that. One request serves all partitions of the topic.
 func (p *partition) awaitMetadata(pause time.Duration) {
 	t := p.topic
-	p.paused, p.pause = true, pause
+	p.paused = true
+	p.pause = pause
 	t.leaderless = append(t.leaderless, p)
 	if !t.refreshing {
 		t.refreshing = true
@@ -145,15 +151,18 @@ func (w *Writer) refreshLeaders(ctx context.Context, t *topic) {
 	}
 	w.mu.Lock()
 	waiting := t.leaderless
-	t.leaderless, t.refreshing = nil, false
+	t.leaderless = nil
+	t.refreshing = false
 	t.useCachedMetadata(w)
-	pausing, longest := waiting[:0], time.Duration(0)
+	pausing := waiting[:0]
+	longest := time.Duration(0)
 	for _, p := range waiting {
 		if p.pause <= 0 {
 			p.resume()
 			continue
 		}
-		pausing, longest = append(pausing, p), max(longest, p.pause)
+		pausing = append(pausing, p)
+		longest = max(longest, p.pause)
 	}
 	w.sendAll()
 	w.unlockAndSend()

@@ -35,15 +35,15 @@ const addTimeout = 500 * time.Millisecond
 // newPartitions decides when the first batches of a transaction's partitions are sent. Writer.mu guards it.
 type newPartitions struct {
 	step    step
-	request *request      // of stepAdding
+	request *request      // the request that adds partitions during stepAdding
 	timer   *time.Timer   // ends stepAdding or stepVerifying
-	timed   uint32        // counts the timers
+	timed   uint32        // counts the timers, so that a replaced one does nothing when it fires
 	changed chan struct{} // closed when a waiting HoldNewPartitions should look again; nil if none waits
 
 	queuedHolds int // calls of HoldNewPartitions that wait for their turn
-	holds       int // those that have it
+	holds       int // calls of HoldNewPartitions that have their turn
 
-	old        int           // see recentPartitions
+	old        int           // how many leading partitions recentPartitions omits
 	unverified int           // registered partitions without an accepted batch
 	headStart  time.Duration // how long stepVerifying lasts after a request
 }
@@ -65,7 +65,9 @@ func (n *newPartitions) setStep(next step) {
 	if n.timer != nil {
 		n.timer.Stop()
 	}
-	n.step, n.request, n.timer = next, nil, nil
+	n.step = next
+	n.request = nil
+	n.timer = nil
 	n.wake()
 }
 
@@ -149,11 +151,12 @@ func (tx *transaction) HoldNewPartitions(ctx context.Context) (release func()) {
 	return release
 }
 
+// hasStepAhead reports whether a step is running or a registration is due.
 func (tx *transaction) hasStepAhead() bool {
 	return tx.news.step != stepIdle || tx.isWide(owning)
 }
 
-// awaitSteps releases mu while it waits.
+// awaitSteps waits until no step is ahead, ctx is done or addTimeout has passed. It releases mu meanwhile.
 func (tx *transaction) awaitSteps(ctx context.Context) {
 	w, n := tx.w, &tx.news
 	ctx, cancel := context.WithTimeout(ctx, addTimeout)

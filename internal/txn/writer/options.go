@@ -19,13 +19,13 @@ type Options struct {
 	Compressor kgo.Compressor
 	Codecs     []kgo.CompressionCodec
 
-	BatchMaxBytes      func(topic string) int32 // of a whole batch before compression
+	BatchMaxBytes      func(topic string) int32 // limits a whole batch before compression
 	MaxBufferedRecords int64
-	MaxBufferedBytes   int64 // of keys, values and headers; 0 for no limit
+	MaxBufferedBytes   int64 // limits keys, values and headers; 0 for no limit
 	MaxInflight        int   // requests per broker, 1 to 5
 	Linger             time.Duration
 	ManualFlushing     bool
-	RequestTimeout     time.Duration // for the broker
+	RequestTimeout     time.Duration // the timeout that a Produce request gives the broker
 	RecordTimeout      time.Duration // 0 for none
 	RecordRetries      int64
 	UnknownRetries     int64 // -1 for no limit

@@ -29,7 +29,8 @@ func (q *ownQueue) isBusy() bool { return q.owners > 0 || len(q.waiting) > 0 }
 // they do not hold up the healthy ones.
 func (p *partition) queueOwn(topicID [16]byte) {
 	w := p.tx.w
-	p.own, p.topicID = owning, topicID
+	p.own = owning
+	p.topicID = topicID
 	q := &w.unowned
 	if txn, ok := p.tx.txn.(*txnsession.Txn); ok {
 		if p.tx.tv2 && door.Of(txn).SuspectsMarker(p.key()) {
@@ -47,6 +48,7 @@ func (p *partition) queueOwn(topicID [16]byte) {
 	}
 }
 
+// startOwner starts a goroutine for the partitions that wait in q, unless q has limit goroutines already.
 func (w *Writer) startOwner(q *ownQueue, limit int) {
 	if q.owners < limit && len(q.waiting) > 0 {
 		q.owners++
@@ -72,6 +74,7 @@ func (w *Writer) Gather() (release func()) {
 	}
 }
 
+// countGathered counts one record toward maxGathered, and ends the wait of Gather at the last one.
 func (w *Writer) countGathered() {
 	if w.toGather == 1 {
 		w.endGathering()
@@ -80,6 +83,7 @@ func (w *Writer) countGathered() {
 	}
 }
 
+// endGathering ends the wait of Gather, so that the queued partitions are added to the transaction.
 func (w *Writer) endGathering() {
 	w.toGather = 0
 	w.startOwner(&w.unowned, 1)
@@ -149,7 +153,8 @@ func (w *Writer) ownReturned(q *ownQueue, calls []ownCall) {
 func popFirst[T any](queue *[]*T) *T {
 	q := *queue
 	first := q[0]
-	q[0], *queue = nil, q[1:]
+	q[0] = nil
+	*queue = q[1:]
 	if len(q) == 1 {
 		*queue = q[:0]
 	}

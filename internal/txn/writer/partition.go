@@ -15,16 +15,16 @@ type partition struct {
 	topic *topic
 	id    int32
 
-	batches  []*batch  // whose promises have not been queued, oldest first; the last one may be open
+	batches  []*batch  // the batches whose promises have not been queued, oldest first; the last one may be open
 	one      [1]*batch // initial backing array of batches
 	buffered int64     // records in batches
 
 	own          ownership
 	registration registration
 	topicID      [16]byte // as passed to Txn.Own
-	nextSeq      int32    // for the next batch that is closed
+	nextSeq      int32    // the sequence number for the next batch that is numbered
 
-	sink       *sink // of the leader, nil if unknown
+	sink       *sink // the leader's sink; nil if the leader is unknown
 	listedIn   *sink // the sink whose list includes the partition
 	inflight   int   // requests with a batch of the partition
 	inflightAt *sink // the sink that sent them
@@ -32,12 +32,12 @@ type partition struct {
 	accepted   bool // a batch was accepted, so the coordinator and the leader know that the transaction writes to the partition
 
 	// Retries.
-	paused          bool             // until a backoff expires or the metadata is refreshed
+	paused          bool             // nothing is sent until a backoff expires or the metadata is refreshed
 	pause           time.Duration    // the backoff, excluding the wait for metadata
 	fails           int              // consecutive failures
 	unknown         int64            // consecutive responses that the topic or partition does not exist
 	countedMetadata *transport.Topic // the metadata last counted in unknown
-	lastFailure     waitReason       // since the last success
+	lastFailure     waitReason       // the latest failure since a batch was last accepted
 }
 
 // ownership is whether the session has added a partition to the transaction and made
@@ -96,7 +96,8 @@ func (p *partition) close(b *batch) {
 
 // number assigns b its sequence number.
 func (p *partition) number(b *batch) {
-	b.seq, b.numbered = p.nextSeq, true
+	b.seq = p.nextSeq
+	b.numbered = true
 	p.nextSeq = addSequence(p.nextSeq, b.numRecords)
 }
 
@@ -129,7 +130,10 @@ func (p *partition) sendableBy(s *sink) bool {
 	if p.paused || p.own != owned || p.sink != s || p.waitsForCoordinator() {
 		return false
 	}
-	return p.inflight == 0 || p.accepted && p.inflightAt == s && p.tx.w.sieve == nil
+	if p.inflight == 0 {
+		return true
+	}
+	return p.accepted && p.inflightAt == s && p.tx.w.sieve == nil // a writer that sifts has one batch in flight: see sieve
 }
 
 // sendIfDue triggers the leader's sink if p is due.
@@ -148,7 +152,9 @@ func (p *partition) due() bool {
 		return false
 	}
 	b := p.nextBatch()
-	if b == nil || b.state != batchOpen || w.flushes > 0 || w.syncProduces > 0 || w.waitingProduces > 0 {
+	isFilling := b != nil && b.state == batchOpen
+	callerWaits := w.flushes > 0 || w.syncProduces > 0 || w.waitingProduces > 0
+	if !isFilling || callerWaits {
 		return true
 	}
 	if w.opts.Linger > 0 { // the sink scans when the timer fires
@@ -173,7 +179,8 @@ func (p *partition) dropUnsent(err error) {
 
 // fail fails a batch that is not in a request.
 func (b *batch) fail(err error) {
-	b.state, b.err = batchFailed, err
+	b.state = batchFailed
+	b.err = err
 	b.p.tx.mayArrive = b.p.tx.mayArrive || b.maybeSent
 	if !b.finishing { // else the worker frees it
 		b.freeBuf()
@@ -182,8 +189,13 @@ func (b *batch) fail(err error) {
 
 // abandon fails a batch that is in a request, without waiting for the response.
 func (b *batch) abandon(err error) {
-	b.state, b.abandoned, b.err = batchFailed, true, err
-	b.maybeSent = b.maybeSent || !b.req.withhold()
+	b.state = batchFailed
+	b.abandoned = true
+	b.err = err
+	if !b.maybeSent {
+		withheld := b.req.withhold()
+		b.maybeSent = !withheld
+	}
 	b.p.tx.mayArrive = b.p.tx.mayArrive || b.maybeSent
 }
 

@@ -38,9 +38,11 @@ func (s *Source) partitioner(t *topic) *topicPartitioner {
 // unless the partitioner must always choose the same partition for the record.
 func (tp *topicPartitioner) choose(tx *transaction, r *kgo.Record) (int, *noPartitionError) {
 	t := tp.topic
-	choice, n := t.writable, len(t.writable)
+	choice := t.writable
+	n := len(t.writable)
 	if n == 0 || tp.p.RequiresConsistency(r) {
-		choice, n = nil, len(t.metadata.Partitions)
+		choice = nil
+		n = len(t.metadata.Partitions)
 	}
 	var i int
 	if tp.byBackup != nil {

@@ -11,10 +11,10 @@ import (
 type placement struct {
 	plainRecord
 
-	ctx       context.Context // of Produce
+	ctx       context.Context // the context of the Produce call
 	tx        *transaction
 	isInBatch bool
-	isDone    bool // no code of the user's has panicked
+	isDone    bool // placing has returned normally; still false while the user's code panics
 }
 
 // place puts a record that has buffer space into a batch, or has it wait for its topic's metadata.
@@ -89,14 +89,16 @@ func (w *Writer) partitionRecord(pl *placement, t *topic) {
 			continue
 		}
 		if !fits {
-			if size, fits = new(batch).fits(content, millis, t.maxBytes); !fits {
+			size, fits = new(batch).fits(content, millis, t.maxBytes)
+			if !fits { // not even in an empty batch
 				w.rejectRecord(tx, pl.promisedRecord, w.tooLarge(t, headerLen+size.total))
 				return
 			}
 			if b != nil {
 				p.close(b)
 			}
-			if b = p.newBatch(); b == nil {
+			b = p.newBatch()
+			if b == nil {
 				w.dropRecord(tx, pl.promisedRecord, tx.err)
 				return
 			}

@@ -26,12 +26,12 @@ type Source struct {
 	w *Writer
 	o SourceOptions
 
-	records, bytes atomic.Int64 // of records whose promise has not returned
+	records, bytes atomic.Int64 // the number and size of the records whose promise has not returned
 
 	// Writer.mu guards what follows.
 	closed       bool
 	partitioners map[*topic]*topicPartitioner // nil until there is a second topic
-	last         *topicPartitioner            // of the last record
+	last         *topicPartitioner            // the partitioner of the last record's topic
 }
 
 // promisedRecord is a record that was handed to Produce, with its promise.
@@ -114,9 +114,12 @@ func (s *Source) enqueue(call *produceCall, r *kgo.Record) *transaction {
 	w := s.w
 	// The fields are set in place, and passed by pointer: copying these structs took a tenth of a record's time.
 	var pl placement
-	pl.ctx, pl.content = call.ctx, r
+	pl.ctx = call.ctx
+	pl.content = r
 	rec := &pl.promisedRecord
-	rec.r, rec.src, rec.size = r, s, userSize(r)
+	rec.r = r
+	rec.src = s
+	rec.size = userSize(r)
 	rec.promise = call.promise
 	if rec.promise == nil {
 		rec.promise = noPromise

@@ -38,7 +38,8 @@ func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.Produce
 	c := &syncCall{left: len(rs), results: make(kgo.ProduceResults, 0, len(rs)), failed: -1, done: make(chan struct{})}
 	promise := func(r *kgo.Record, err error) {
 		c.add(r, err)
-		if c.left--; c.left == 0 {
+		c.left--
+		if c.left == 0 {
 			w.finishedSyncs = append(w.finishedSyncs, c.done)
 		}
 	}
@@ -74,11 +75,13 @@ func (s *Source) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.Produce
 // produceAll produces records that may share requests. It returns the transactions that they have joined.
 func (s *Source) produceAll(call *produceCall, rs []*kgo.Record) []*transaction {
 	if len(rs) > 1 {
-		defer s.w.Gather()()
+		release := s.w.Gather()
+		defer release()
 	}
 	var txs []*transaction
 	for _, r := range rs {
-		if tx := s.produce(call, r); !slices.Contains(txs, tx) {
+		tx := s.produce(call, r)
+		if !slices.Contains(txs, tx) {
 			txs = append(txs, tx)
 		}
 	}

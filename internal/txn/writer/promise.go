@@ -22,7 +22,7 @@ type batchPromise struct {
 	failsTx   bool  // err fails the transaction
 	rejected  int   // 1-based position of the record that caused err, or 0
 
-	baseOffset   int64 // of the first record, -1 if unknown
+	baseOffset   int64 // the offset of the first record; -1 if it is unknown
 	appendMillis int64 // -1 if the records keep their timestamps
 	attrs        kgo.RecordAttrs
 	written      *writtenBatch // for HookProduceBatchWritten; nil if there is none
@@ -92,7 +92,8 @@ func (w *Writer) runBatchPromise(bp *batchPromise) {
 	var err, others error // others is for the records that failed because of the rejected one
 	if bp.err != nil && len(bp.recs) > 0 {
 		err = w.produceError(bp.err, bp.maybeSent)
-		if others = err; bp.rejected > 0 {
+		others = err
+		if bp.rejected > 0 {
 			others = w.produceError(&droppedError{"rejected with the rest of its batch: ", bp.err}, bp.maybeSent)
 		}
 	}
@@ -118,7 +119,9 @@ func (bp *batchPromise) setResult(i int) {
 	r := bp.recs[i].r
 	r.LeaderEpoch = -1 // not part of a Produce response
 	if bp.err != nil {
-		r.Offset, r.ProducerID, r.ProducerEpoch = -1, -1, -1
+		r.Offset = -1
+		r.ProducerID = -1
+		r.ProducerEpoch = -1
 		return
 	}
 	r.Offset = -1
@@ -128,14 +131,18 @@ func (bp *batchPromise) setResult(i int) {
 	if bp.appendMillis >= 0 {
 		r.Timestamp = time.UnixMilli(bp.appendMillis)
 	}
-	r.ProducerID, r.ProducerEpoch, r.Attrs = bp.tx.id, bp.tx.epoch, bp.attrs
+	r.ProducerID = bp.tx.id
+	r.ProducerEpoch = bp.tx.epoch
+	r.Attrs = bp.attrs
 }
 
 // finishPromises records that the promises have returned, and wakes the calls waiting for
 // them.
 func (w *Writer) finishPromises(bp *batchPromise) {
 	for recs := bp.recs; len(recs) > 0; {
-		src, n, bytes := recs[0].src, 0, int64(0)
+		src := recs[0].src
+		n := 0
+		bytes := int64(0)
 		for ; n < len(recs) && recs[n].src == src; n++ {
 			bytes += recs[n].size
 		}
@@ -172,12 +179,15 @@ func (w *Writer) produceError(err error, maybeSent bool) error {
 			return err
 		}
 		own := *e // it has more detail about the state than a new error would
-		own.Op, own.Err = "produce", err
+		own.Op = "produce"
+		own.Err = err
 		return &own
 	}
 	if errors.As(w.session.Err(), &e) && txnsession.IsFatal(e) && errors.Is(e.Err, err) {
 		fence := *e // the session has determined whether err means that it was fenced
-		fence.State, fence.MaybeSent, fence.Err = w.session.State(), maybeSent, err
+		fence.State = w.session.State()
+		fence.MaybeSent = maybeSent
+		fence.Err = err
 		return &fence
 	}
 	return &txnsession.Error{
@@ -198,7 +208,8 @@ func (w *Writer) unlockAndSlowDown(ctx context.Context, block bool) {
 	if w.promisesCaughtUp == nil {
 		w.promisesCaughtUp = make(chan struct{})
 	}
-	caughtUp, promise := w.promisesCaughtUp, w.promisesBegun.Load()
+	caughtUp := w.promisesCaughtUp
+	promise := w.promisesBegun.Load()
 	block = block && !w.opts.ManualFlushing
 	w.unlockAndSend()
 	grace := time.NewTimer(promiseGrace)

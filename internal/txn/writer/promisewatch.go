@@ -6,7 +6,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// blockedPromiseAge is how long a promise may run before it is logged, and the time between further lines.
+// blockedPromiseAge is how long a promise may run before it is logged. Warnings.IsDue sets the time between
+// further lines.
 const blockedPromiseAge = time.Minute
 
 // promiseWatch is what logBlockedPromise remembers between its calls. Writer.mu guards it.

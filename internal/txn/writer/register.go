@@ -75,6 +75,7 @@ func (tx *transaction) recentPartitions() []*partition {
 	return nil
 }
 
+// registerIfWide begins stepRegistering if the transaction is wide, and no other step or hold is in the way.
 func (tx *transaction) registerIfWide() {
 	if n := &tx.news; n.step == stepIdle && n.holds == 0 && tx.isWide(owned) {
 		n.setStep(stepRegistering)
@@ -101,7 +102,8 @@ func (tx *transaction) register() {
 		case coordinator.LeftOut:
 			p.registration = implicit
 		case coordinator.Suspect:
-			if p.registration = implicit; p.own == owned {
+			p.registration = implicit
+			if p.own == owned {
 				p.queueOwn(p.topicID)
 			}
 		}

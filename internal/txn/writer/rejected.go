@@ -45,8 +45,8 @@ func explainRejection(r *kgo.Record, err error) error {
 
 // dropCause is the likely reason why a record without a promise was dropped.
 type dropCause struct {
-	label  string // of the metric
-	advice string // for the log
+	label  string // the metric's label value
+	advice string // the text for the log
 }
 
 var (

@@ -36,7 +36,7 @@ type request struct {
 	maybeSent  bool
 	err        error
 	retry      transport.Retry                // describes the retried batches; Attempt is 0 if there are none
-	backingOff map[time.Duration][]*partition // by their pause
+	backingOff map[time.Duration][]*partition // the partitions that back off after this request, by their pause
 }
 
 // Values of request.contents. A request may wait a long time for its connection. If its
@@ -86,13 +86,18 @@ func (q *request) takes(b *batch) bool {
 	return b.p.tx == q.tx && q.size+q.sizeOf(b) <= q.tx.w.maxRequest
 }
 
+// sizeOf returns an upper bound on the bytes that b adds to a request.
 func (*request) sizeOf(b *batch) int { return b.len() + batchOverhead + len(b.p.topic.name) }
 
+// add puts b in the request. From then on, b counts as in flight.
 func (q *request) add(b *batch) {
 	p := b.p
-	b.state, b.req, b.sentLen = batchSent, q, len(b.buf)
+	b.state = batchSent
+	b.req = q
+	b.sentLen = len(b.buf)
 	p.inflight++
-	p.inflightAt, p.lastReq = q.sink, q
+	p.inflightAt = q.sink
+	p.lastReq = q
 	q.batches = append(q.batches, b)
 	q.size += q.sizeOf(b)
 }

@@ -22,11 +22,15 @@ const keyProduce = 0
 func (s *sink) requestDone(q *request, resp kmsg.Response, maybeSent bool, err error) {
 	w := s.w
 	w.mu.Lock()
-	q.done, q.maybeSent, q.err = true, maybeSent && q.maybeWritten(), err
+	q.done = true
+	q.maybeSent = maybeSent && q.maybeWritten()
+	q.err = err
 	if err == nil {
 		var ok bool
-		if q.resp, ok = resp.(*kmsg.ProduceResponse); !ok {
-			q.maybeSent, q.err = true, fmt.Errorf("unexpected response type %T for a Produce request", resp)
+		q.resp, ok = resp.(*kmsg.ProduceResponse)
+		if !ok {
+			q.maybeSent = true
+			q.err = fmt.Errorf("unexpected response type %T for a Produce request", resp)
 		}
 	}
 	if s.encoding == q {
@@ -51,7 +55,8 @@ func (s *sink) requestDone(q *request, resp kmsg.Response, maybeSent bool, err e
 func (w *Writer) reportRetries() {
 	for len(w.retries) > 0 && !w.reportingRetries {
 		retries := w.retries
-		w.retries, w.reportingRetries = nil, true
+		w.retries = nil
+		w.reportingRetries = true
 		w.unlockAndSend()
 		for _, r := range retries {
 			w.cluster.ReportRetry(r)
@@ -76,7 +81,8 @@ func (s *sink) handle(q *request) {
 		}
 		b.handleResponse(q)
 		b.response = nil
-		if !p.accepted && p.own == owned && !b.state.finished() && transport.IsDisruption(q.retry.Err) {
+		retriesFirstWrite := !p.accepted && p.own == owned && !b.state.finished()
+		if retriesFirstWrite && transport.IsDisruption(q.retry.Err) {
 			p.queueOwn(p.topicID) // the outage may have cost the previous transaction its marker
 		}
 		if p.paused {
@@ -89,11 +95,14 @@ func (s *sink) handle(q *request) {
 	}
 	q.batches, q.resp = nil, nil // its partitions keep q
 	if q.retry.Attempt > 0 {
-		q.retry.Key, q.retry.Node, q.retry.MaybeSent = keyProduce, s.node, q.err == nil || q.maybeSent
+		q.retry.Key = keyProduce
+		q.retry.Node = s.node
+		q.retry.MaybeSent = q.err == nil || q.maybeSent
 		w.cluster.NoteRetry(q.retry) // under mu, or the Txn.Own queued above could miss the disruption
 		w.retries = append(w.retries, q.retry)
 	}
-	if q.endStep() {
+	stepEnded := q.endStep()
+	if stepEnded {
 		w.sendAll()
 	}
 }
@@ -127,6 +136,7 @@ func (q *request) assignResponses() {
 	}
 }
 
+// topicByID returns the topic in q that has this ID, or nil if there is none.
 func (q *request) topicByID(id [16]byte) *topic {
 	for rest := q.batches; len(rest) > 0; rest = rest[sameTopic(rest):] {
 		if rest[0].p.topicID == id {
@@ -171,7 +181,10 @@ func (b *batch) accepted() {
 	if !p.accepted && p.registration == registered {
 		tx.news.unverified--
 	}
-	p.accepted, p.fails, p.unknown, p.lastFailure = true, 0, 0, waitReason{}
+	p.accepted = true
+	p.fails = 0
+	p.unknown = 0
+	p.lastFailure = waitReason{}
 	tx.txn.Advance(p.topic.name, p.topicID, p.id, int32(b.numRecords))
 	tx.txn.Wrote(p.topic.name, p.id, b.baseOffset)
 }
@@ -183,7 +196,8 @@ func (b *batch) handleNoResponse(err error, permanent bool) {
 		b.failTransaction(err)
 		return
 	}
-	if b.retry(err) {
+	mustPause := b.retry(err)
+	if mustPause {
 		b.p.fails++
 		b.p.awaitMetadata(b.p.pauseAfterMetadata())
 	}
@@ -207,7 +221,8 @@ func (b *batch) handleRejection(q *request, code int16) {
 		if code == kerr.ConcurrentTransactions.Code {
 			b.uncounted++ // waiting for the previous transaction; kgo does not count that either
 		}
-		if b.retry(err) {
+		mustPause := b.retry(err)
+		if mustPause {
 			p.fails++
 			q.backOff(p, w.retryAfter(p.fails, code))
 		}
@@ -217,7 +232,8 @@ func (b *batch) handleRejection(q *request, code int16) {
 		if hinted {
 			w.cluster.LeaderHint(p.topic.name, p.id, leader.LeaderID, leader.LeaderEpoch)
 		}
-		if !b.retry(err) {
+		mustPause := b.retry(err)
+		if !mustPause {
 			return
 		}
 		if hinted {
@@ -256,9 +272,11 @@ func (b *batch) retry(err error) bool {
 		return false
 	}
 	if b.retries > b.req.retry.Attempt {
-		b.req.retry.Attempt, b.req.retry.Err = b.retries, err
+		b.req.retry.Attempt = b.retries
+		b.req.retry.Err = err
 	}
-	b.state, b.req = batchReady, nil
+	b.state = batchReady
+	b.req = nil
 	if p.sink != nil {
 		p.sink.add(p)
 	}

@@ -12,7 +12,7 @@ import (
 type sink struct {
 	w          *Writer
 	node       int32
-	partitions []*partition // that may have something to send
+	partitions []*partition // the partitions that may have something to send
 	inflight   []*request   // handed to the lane, oldest first
 	encoding   *request     // the last of inflight, if it has not been encoded
 }
@@ -146,7 +146,10 @@ func (s *sink) newRequest() *request {
 			continue
 		}
 		b := p.nextBatch()
-		if b == nil || b.state != batchReady || !p.sendableBy(s) || holdNew && !p.accepted || q != nil && !q.takes(b) {
+		isSendable := b != nil && b.state == batchReady && p.sendableBy(s)
+		isHeld := holdNew && !p.accepted
+		joinsRequest := isSendable && !isHeld && (q == nil || q.takes(b))
+		if !joinsRequest {
 			waiting = append(waiting, p)
 			continue
 		}

@@ -89,12 +89,15 @@ func (b *batch) sift(err error) {
 	p.tx.w.sieve.rejected.add(b.recs[0].r)
 
 	later := slices.Clone(p.batches[1:])
-	p.batches, p.nextSeq = p.batches[:1], b.seq
+	p.batches = p.batches[:1]
+	p.nextSeq = b.seq
 	for _, next := range later {
-		if next = next.withoutKey(b.recs[0].r.Key); next == nil {
+		next = next.withoutKey(b.recs[0].r.Key)
+		if next == nil {
 			continue
 		}
-		if p.batches = append(p.batches, next); next.state != batchOpen {
+		p.batches = append(p.batches, next)
+		if next.state != batchOpen {
 			next.state = batchClosed
 			p.number(next)
 			p.tx.w.finish(next)
@@ -108,7 +111,8 @@ func (b *batch) cuts() (at []int) {
 	for _, bad := range b.response.ErrorRecords {
 		at = append(at, int(bad.RelativeOffset), int(bad.RelativeOffset)+1)
 	}
-	if at = slices.DeleteFunc(at, func(i int) bool { return i <= 0 || i >= b.numRecords }); len(at) == 0 {
+	at = slices.DeleteFunc(at, func(i int) bool { return i <= 0 || i >= b.numRecords })
+	if len(at) == 0 {
 		return []int{b.numRecords / 2}
 	}
 	slices.Sort(at)

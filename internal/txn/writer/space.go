@@ -17,7 +17,7 @@ import (
 // bound. So their number is limited too, with an exception for a call that may come from
 // the running promise: see admitDespitePromise.
 type bufferSpace struct {
-	records, bytes int64     // of records without a result
+	records, bytes int64     // the number and size of the records without a result
 	promisesDue    int64     // completed or rejected records whose promise has not returned
 	waiters        []*waiter // first come, first served
 }
@@ -100,6 +100,7 @@ func (w *Writer) freeSpace(recs []promisedRecord) {
 	w.admitWaiters()
 }
 
+// admitWaiters gives space to the waiting calls, oldest first, until one has to keep waiting.
 func (w *Writer) admitWaiters() {
 	for len(w.space.waiters) > 0 && !w.tooManyPromises() && w.fits(w.space.waiters[0].rec.size) {
 		w.admitWaiter(0)
@@ -124,6 +125,7 @@ func (w *Writer) admitWaiter(i int) {
 	w.removeWaiter(i)
 }
 
+// removeWaiter wakes the waiter at index i and removes it from the queue.
 func (w *Writer) removeWaiter(i int) {
 	close(w.space.waiters[i].done)
 	w.space.waiters = slices.Delete(w.space.waiters, i, i+1)

@@ -141,7 +141,9 @@ func (w *Writer) lingerOver() {
 	}
 	var oldest *batch
 	for _, p := range w.tx.partitions {
-		if b := p.openBatch(); b != nil && now.Sub(b.since) < w.opts.Linger && (oldest == nil || b.since.Before(oldest.since)) {
+		b := p.openBatch()
+		isLingering := b != nil && now.Sub(b.since) < w.opts.Linger
+		if isLingering && (oldest == nil || b.since.Before(oldest.since)) {
 			oldest = b
 		}
 	}

@@ -17,8 +17,8 @@ import (
 // topic is a topic that records were produced to. Writer.mu guards it.
 type topic struct {
 	name     string
-	order    int               // of first use; requests sort their batches by it
-	maxBytes int               // of a batch
+	order    int               // the topic's index in Writer.topics; requests sort their batches by it
+	maxBytes int               // the size limit of a batch
 	explain  func(error) error // see SourceOptions
 
 	metadata   *transport.Topic // nil while it is unknown
@@ -28,10 +28,10 @@ type topic struct {
 	// Records waiting for the topic, or a missing partition, to appear in metadata.
 	waiting   []waitingRecord
 	waitingTx *transaction // their transaction; nil if none are waiting
-	waitErr   error        // of the last lookup
+	waitErr   error        // the error of the last lookup
 
 	// See siftWaiting.
-	hasLackedPartition bool // even after all retries
+	hasLackedPartition bool // a record's partition was still missing after all retries
 	rejectsMissing     bool // a record does not wait for its partition
 
 	// Partitions that wait for newer metadata: see partition.awaitMetadata.
@@ -42,7 +42,7 @@ type topic struct {
 // waitingRecord is a record that waits for metadata, with a copy of its content.
 type waitingRecord struct {
 	plainRecord
-	ctx   context.Context // of Produce
+	ctx   context.Context // the context of the Produce call
 	since time.Time
 }
 
@@ -135,7 +135,8 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 			w.mu.Unlock()
 			return
 		}
-		if t.useCachedMetadata(w) && (missing == nil || missing.index < len(t.metadata.Partitions)) {
+		isKnown := t.useCachedMetadata(w)
+		if isKnown && (missing == nil || missing.index < len(t.metadata.Partitions)) {
 			w.placeWaiting(t, tx)
 			w.unlockAndSend()
 			return
@@ -149,9 +150,12 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 		case err != nil:
 			fatal = permanent(err) || errors.Is(err, kgo.ErrClientClosed) || transport.IsHandshakeError(err)
 		}
-		if IsNoPartition(err) && w.siftWaiting(t, tx, fatal) {
-			w.unlockAndSend()
-			return
+		if IsNoPartition(err) {
+			sifted := w.siftWaiting(t, tx, fatal)
+			if sifted {
+				w.unlockAndSend()
+				return
+			}
 		}
 		if fatal {
 			tx.missingTopic = t
@@ -218,7 +222,9 @@ func (w *Writer) dropWaiting(t *topic, err error) {
 
 func (t *topic) takeWaiting() []waitingRecord {
 	recs := t.waiting
-	t.waiting, t.waitingTx, t.waitErr = nil, nil, nil
+	t.waiting = nil
+	t.waitingTx = nil
+	t.waitErr = nil
 	return recs
 }
 

@@ -28,7 +28,7 @@ type transaction struct {
 	tv2   bool            // transaction.version 2 and later: Produce adds its partitions itself
 	gate  <-chan struct{} // closed when Commit, Abort or Prepare begins
 
-	ctx    context.Context // of background work; canceled when the transaction fails or ends
+	ctx    context.Context // the context of background work; canceled when the transaction fails or ends
 	cancel context.CancelFunc
 
 	state atomic.Uint32 // changed under Writer.mu
@@ -44,7 +44,7 @@ type transaction struct {
 	waitLog      *transport.WaitLog // nil unless a long wait is being logged
 	news         newPartitions
 	expected     string          // see Writer.Expect
-	lastContext  context.Context // of the last Produce that was accepted; nil if there is none
+	lastContext  context.Context // the context of the last Produce that was accepted; nil if there is none
 }
 
 // States of a transaction. The order matters: the state only increases.
@@ -130,9 +130,13 @@ func (w *Writer) enlist(ctx context.Context) (*transaction, error) {
 			tx.unfinished--
 			w.wakePromiseWaiters()
 		case tx.txn == nil:
-			tx.txn, tx.gate = txn, txn.Ending()
-			tx.expected, w.expected = w.expected, ""
-			tx.id, tx.epoch, tx.tv2 = txn.ProducerID(), txn.ProducerEpoch(), txn.TransactionVersion() >= 2
+			tx.txn = txn
+			tx.gate = txn.Ending()
+			tx.expected = w.expected
+			w.expected = ""
+			tx.id = txn.ProducerID()
+			tx.epoch = txn.ProducerEpoch()
+			tx.tv2 = txn.TransactionVersion() >= 2
 			if tx.state.Load() != txSettled {
 				w.tx = tx
 			}

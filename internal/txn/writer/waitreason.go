@@ -50,17 +50,23 @@ func (p *partition) waitReason() waitReason {
 // waitReason returns the reason for the transaction's longest wait.
 func (tx *transaction) waitReason() waitReason {
 	var oldest waitReason
-	var of *partition
+	var oldestPartition *partition
 	for _, p := range tx.partitions {
-		if r := p.waitReason(); r.err != nil && (of == nil || r.since.Before(oldest.since)) {
-			oldest, of = r, p
+		reason := p.waitReason()
+		if reason.err == nil {
+			continue
+		}
+		if oldestPartition == nil || reason.since.Before(oldest.since) {
+			oldest = reason
+			oldestPartition = p
 		}
 	}
-	if of != nil {
-		oldest.err = of.errorf(oldest.err)
+	if oldestPartition != nil {
+		oldest.err = oldestPartition.errorf(oldest.err)
 	}
 	for _, t := range tx.w.topics {
-		if t.waitingTx == tx && t.waitErr != nil && (oldest.err == nil || t.waiting[0].since.Before(oldest.since)) {
+		lookupHasFailed := t.waitingTx == tx && t.waitErr != nil
+		if lookupHasFailed && (oldest.err == nil || t.waiting[0].since.Before(oldest.since)) {
 			oldest = waitReason{t.errorf(t.waitErr), t.waiting[0].since}
 		}
 	}

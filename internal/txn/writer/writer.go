@@ -64,7 +64,7 @@ type sessionTxn interface {
 	Ending() <-chan struct{}
 }
 
-// realSession adapts a *txnsession.Session to the session interface.
+// realSession adapts a *txnsession.Session to the txnSession interface.
 type realSession struct{ *txnsession.Session }
 
 // Enlist also accepts the context of a PhaseWork Flush once
@@ -110,7 +110,7 @@ type Writer struct {
 	opts       Options
 	configured bool
 	tx         *transaction // the current transaction, or nil
-	sieve      *sieve       // nil unless it sifts
+	sieve      *sieve       // nil unless Sift is in effect
 	expected   string       // see Expect
 	topics     []*topic
 	topicIndex map[string]*topic // nil while there is only one
@@ -141,7 +141,7 @@ type Writer struct {
 	unfinishedBatches []*batch // waiting to be compressed or checksummed
 	finishers         int      // goroutines running finishBatches
 	unowned, suspects ownQueue // see queueOwn
-	toGather          int      // further records: see Gather
+	toGather          int      // how many more records end the wait of Gather; 0 if nothing is being gathered
 
 	deadlineTimer    *time.Timer // for checkDeadlines
 	deadlineTimerSet bool
@@ -179,6 +179,7 @@ func newWriter(s txnSession, c cluster, l lane) *Writer {
 	return w
 }
 
+// configure sets the options on the first call that has any. It rejects different options on later calls.
 func (w *Writer) configure(o *Options) error {
 	if o == nil {
 		return nil
@@ -191,7 +192,8 @@ func (w *Writer) configure(o *Options) error {
 		}
 		return nil
 	}
-	w.opts, w.configured = *o, true
+	w.opts = *o
+	w.configured = true
 	for _, t := range w.topics {
 		t.maxBytes = w.batchLimit(t.name)
 	}
