@@ -50,7 +50,8 @@ func (e *callError) Unwrap() error { return e.err }
 func newError(op string, s *txnsession.Session, err error) error {
 	e := &txnsession.Error{Op: op, Err: err}
 	if s != nil {
-		e.State, e.TransactionalID = s.State(), s.TransactionalID()
+		e.State = s.State()
+		e.TransactionalID = s.TransactionalID()
 	}
 	return &callError{e}
 }

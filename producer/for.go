@@ -28,7 +28,8 @@ func For(s *txnsession.Session, opts ...kgo.ProducerOpt) (*Producer, error) {
 	current, err := door.Of(s).SwapProducer(nil, nil)
 	if current == nil && err == nil {
 		var p *Producer
-		if p, err = New(s, opts...); err != nil {
+		p, err = New(s, opts...)
+		if err != nil {
 			return nil, err
 		}
 		p.attachment = &attached{producer: p}

@@ -31,11 +31,13 @@ type optionSampler struct {
 // that creates one its own function. Without inlining, those places share their sample.
 type callSite uintptr
 
+// siteReads holds how many calls from one call site were sampled, and when the last one was.
 type siteReads struct {
 	count int
 	last  time.Time
 }
 
+// callSiteOf returns the sum of the code addresses of the kgo options in opts.
 func callSiteOf(opts []kgo.ProducerOpt) callSite {
 	var site callSite
 	for _, o := range opts {

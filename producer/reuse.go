@@ -17,6 +17,7 @@ var (
 	lastRead     atomic.Pointer[optionsRead]
 )
 
+// optionsRead is a cache entry: a list of options, and the values that were read from it.
 type optionsRead struct {
 	given  []kgo.Opt
 	values settings
@@ -60,6 +61,7 @@ type sharedCompressor struct {
 	compressor kgo.Compressor
 }
 
+// compressorFor returns the shared compressor for a list of codecs, creating it on first use.
 func compressorFor(codecs []kgo.CompressionCodec) (sharedCompressor, error) {
 	compressors.Lock()
 	defer compressors.Unlock()
