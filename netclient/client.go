@@ -53,6 +53,8 @@ func FromClient(cl *kgo.Client, opts ...kgo.Opt) (*Client, error) {
 	return build("netclient.FromClient", transport.Settings(cl), opts)
 }
 
+// build implements New and FromClient. who names the caller in errors. base holds the settings copied from
+// another client, which opts override.
 func build(who string, base, opts []kgo.Opt) (*Client, error) {
 	cfg := config{drafts: make(map[string]wire.Proof)}
 	var errs []error

@@ -7,8 +7,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// warnAboutUnusedHooks logs those of hooks, which kgo has rejected, that this module never
-// calls either.
+// warnAboutUnusedHooks logs a warning for each hook that this module never calls. The caller
+// passes only hooks that implement no kgo interface, so nothing else calls them either.
 func warnAboutUnusedHooks(log kgo.Logger, hooks []kgo.Hook) {
 	for _, h := range hooks {
 		if !isModuleHook(h) {

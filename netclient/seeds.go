@@ -19,7 +19,7 @@ type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error
 type seedList struct {
 	addrs []string
 	tls   string // a seed whose protocol needs TLS, if any
-	sasl  string // likewise for SASL
+	sasl  string // a seed whose protocol needs SASL, if any
 }
 
 // parseSeeds reads seeds as they are written in bootstrap.servers. kgo would take "a:1,b:2" or
