@@ -133,7 +133,7 @@ func (p *partition) sendableBy(s *sink) bool {
 	if p.inflight == 0 {
 		return true
 	}
-	return p.accepted && p.inflightAt == s && p.tx.w.sieve == nil // a writer that sifts has one batch in flight: see sieve
+	return p.accepted && p.inflightAt == s && p.tx.w.sieve == nil // sifting allows one batch in flight per partition: see sieve
 }
 
 // sendIfDue triggers the leader's sink if p is due.
