@@ -16,9 +16,9 @@ import (
 )
 
 const (
-	// readLimit is how many bytes a search may read in each partition whose leader remembers the producer.
+	// readLimit is how many bytes each pass of tracesOf may read in each partition whose leader remembers the producer.
 	readLimit = 64 << 20
-	// guessLimit is how many bytes it may read in all other partitions of the topic together.
+	// guessLimit is how many bytes all its passes may read in all other partitions of the topic together.
 	// A leader forgets a producer after a day.
 	guessLimit = 16 << 20
 )
