@@ -223,7 +223,8 @@ func TestOutageThatOnlyASpareHasMetDoesNotCountAgainstARecord(t *testing.T) {
 		s.requireAfter(5*time.Minute, 83, 0)
 		db.isDown.Store(false)
 		s.produce(20)
-		time.Sleep(40 * time.Second) // record 3 has now failed for RetryFor, but mostly in the outage
+		// Record 3 will then have failed for RetryFor, but mostly in the outage.
+		time.Sleep(40 * time.Second) // the bubble's clock
 		require.Empty(s, s.log.records)
 		s.requireAfter(2*time.Minute, 119, 1)
 		s.stop()

@@ -79,10 +79,7 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 	isRepeat := false // an attempt near the last epoch has failed with a server error, and the identity is unchanged
 	for {
 		sent := ours
-		kind := renewal
-		if who == ownerNobody {
-			kind = revival
-		}
+		kind := renewalKind(who)
 		// If this request aborts our transaction and bumps the epoch to the last one, the
 		// broker fails every retry with UNKNOWN_SERVER_ERROR. Kafka 4.0.0 bumps it by two.
 		isNearEnd := !isRepeat && sent.Epoch >= coordinator.LastEpoch-2
@@ -128,6 +125,14 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		}
 		return res
 	}
+}
+
+// renewalKind returns the kind of InitProducerId that renews an ID with the given owner.
+func renewalKind(who owner) initKind {
+	if who == ownerNobody {
+		return revival
+	}
+	return renewal
 }
 
 // recordRenewal records the result of a renewal or revival in the session's tenure. needsRenewal is true after the
