@@ -11,6 +11,9 @@ import (
 
 // checkPosition compares where a partition's polled records begin with where they should. If that leaves
 // a rewind pending, the caller must drop the records. s.mu is held.
+//
+// It also notes that kgo has returned records of the assignment. From then on, kgo itself continues at the log's
+// start if retention deletes the position, so the loop has no reset to override: see logstart.go.
 func (ms *membership) checkPosition(a *assignment, f *kgo.FetchPartition) (failures []scheduler.Failure) {
 	ms.verifySeek(a, f.Records[0])
 	first := f.Records[0].Offset
@@ -55,12 +58,15 @@ func (a *assignment) jumpTo(to int64) scheduler.Failure {
 // skip is a jump over deleted records that no record has followed. Unless the scheduler learns of it, the
 // group keeps their gaps, and each new owner reports them again.
 type skip struct {
-	a        *assignment
-	next     int64 // a's position after the jump; the skip is obsolete once that changes
-	logStart int64 // the position that the scheduler is told of
+	a *assignment
+	// next is the assignment's position after the jump. The skip is obsolete once that position changes.
+	next int64
+	// logStart is the first offset that the log still has, and the position that the scheduler is told of. It is
+	// less than next if kgo's reset offset has also skipped records that still exist: see fellBehind.
+	logStart int64
 }
 
-// queueSkip makes the running poll, or else the next, return a skip. s.mu is held.
+// queueSkip makes the running poll, or else the next poll, return a skip. s.mu is held.
 func (ms *membership) queueSkip(a *assignment, logStart int64) {
 	ms.skips = append(ms.skips, skip{a: a, next: a.next, logStart: logStart})
 	ms.interrupt()
