@@ -21,10 +21,14 @@ type skips struct {
 
 const (
 	// maxQueuedLocks is how many records of a share group may wait. Another member may be able to
-	// process further ones. Beyond it, only partitions with fewer than manyFailing are fetched.
+	// process further records. Beyond this limit, the member fetches only while some partition keeps failing, and
+	// only the partitions that have fewer than manyFailing failing records.
 	maxQueuedLocks = 500
-	manyFailing    = firstFetch
-	// maxLocks waiting records stop those fetches too.
+	// manyFailing is the number of failing records from which a partition counts as failing as a whole, rather than
+	// as having a few poison records. A member's first fetch is large enough to reach this number.
+	manyFailing = firstFetch
+	// maxLocks is the number of waiting records at which the member stops fetching even the partitions that have
+	// fewer than manyFailing failing records.
 	maxLocks = 10_000
 )
 
@@ -97,7 +101,10 @@ func (s *Scheduler[R]) mayLockMore() bool {
 }
 
 // runsSkipped reports whether the serial call is for a skipped partition. Slow failing calls may follow
-// each other without a break, so a fetch cannot wait for one.
+// each other without a break, so a fetch cannot wait until no call is running.
+//
+// A call that has outlasted CallTimeout does not count. It may never return, and the fetched records would be locked
+// without running. A call that has no buffered records, such as the probe of a peeked record, does not count either.
 func (s *Scheduler[R]) runsSkipped() bool {
 	return slices.ContainsFunc(s.calls.running, func(c *Call[R]) bool {
 		return len(c.records) > 0 && !c.overdue && s.isSkipped(c.records[0].partition)
