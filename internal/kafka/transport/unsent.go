@@ -24,6 +24,7 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 	err = c.RetryLogin(err)
 	switch {
 	case errors.Is(err, errNoProof) && errors.Is(err, kerr.UnsupportedVersion):
+		// The request is a draft, and checkDrafts has found that the broker does not advertise support for it.
 		return ClassUnsupported, err
 	case errors.As(err, &version):
 		return ClassUnsupported, c.lowVersion(version)
@@ -54,7 +55,8 @@ func (c *Client) classifyUnsent(ctx context.Context, node int32, req wire.Tracke
 }
 
 // IsHandshakeError reports whether a request was never sent because TLS or SASL failed, in
-// which case a retry cannot help.
+// which case a retry cannot help. It serves code that has only the error and no [Class], such as the code that
+// writes record batches or opens a lane's connections.
 func IsHandshakeError(err error) bool {
 	var code *kerr.Error
 	if untrusted(err) {
