@@ -11,20 +11,27 @@ import "time"
 // A removed record leaves a hole in the offsets. A round that passes no hole has therefore missed nothing, and needs no
 // other. A view that keeps up with its topic sends no further request, unless a transaction was aborted.
 type goal struct {
-	number     uint64    // counts the view's goals, so that Sync can wait for one that is set after its call
-	setAt      time.Time // becomes ViewStatus.SyncedAt when the goal is reached
-	ends       []int64   // the offset to reach in each partition; nil until the ends are listed for the current round
-	tombstones int       // how many tombstones the contents had before the goal was set; they are freed when it is reached
-	holes      int       // how many holes the contents had passed before the current round
-	catchUps   int       // how many rounds have followed the first
+	number uint64    // counts the view's goals, so that Sync can wait for one that is set after its call
+	setAt  time.Time // becomes ViewStatus.SyncedAt when the goal is reached
+	ends   []int64   // the offset to reach in each partition; nil until the ends are listed for the current round
+
+	// tombstones is how many tombstones the contents had before the goal was set. The contents keep a tombstone
+	// because another partition may still have an older value of its key, which must stay hidden. Once the goal is
+	// reached, the view has read every value that was written before those tombstones arrived. It then frees the
+	// tombstones that hide no value.
+	tombstones int
+
+	holes    int // how many holes the contents had passed before the current round
+	catchUps int // how many rounds have followed the first
 }
 
 // maxCatchUps bounds the rounds after the first, so that a busy topic still loads. Each reads only what was written
 // during the previous one, and Kafka never compacts the newest segment, so one catch-up is usually enough.
 const maxCatchUps = 4
 
-// fitTo adjusts the goal to the topic's current ends (rule 3). It adds new partitions, and lowers the end of a truncated
-// one. Within a round it raises no end, since a busy topic would always stay ahead.
+// fitTo adjusts the goal to the topic's current ends (rule 3 in loader.go). It adds new partitions, whose keys the view
+// would otherwise miss. It lowers the end of a truncated partition, which the view would otherwise never reach. Within
+// a round it raises no end, since a busy topic would always stay ahead.
 func (g *goal) fitTo(ends []int64) {
 	for i := range g.ends {
 		g.ends[i] = min(g.ends[i], ends[i])
