@@ -19,7 +19,10 @@ type decodedPartition struct {
 	gaps []ackRange       // acquired offsets without a record, and those that cannot be read
 	errs []PartitionError // one for each range of offsets that cannot be read
 
-	markers []int64 // offsets of the fetched transaction markers; collected only with DeadLetterDropped
+	// markers has the offsets of the fetched transaction markers, and is collected only with DeadLetterDropped. No claim
+	// lists a marker, so its offset looks like that of a dropped record. The finder remembers these offsets, so that
+	// its search for dropped records need not fetch them again.
+	markers []int64
 }
 
 // decodeFetch decodes the records of a response and calls the hooks for them. mu is not
