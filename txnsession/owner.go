@@ -46,7 +46,7 @@ type ownerInquiry struct {
 }
 
 // whoOwns queries the coordinator for the owner of the transactional ID. held is an identity of this session, and
-// ours is the latest one that is known to be. err says why the coordinator has reported no state.
+// ours is the latest identity that is known to be the session's. err says why the coordinator has reported no state.
 func (s *Session) whoOwns(ctx context.Context, held identity) (who owner, ours identity, err error) {
 	q := s.newOwnerInquiry(held)
 	q.describe(ctx)
@@ -147,7 +147,12 @@ func (q *ownerInquiry) addMarker(ctx context.Context) {
 	_, _ = q.findMarker(ctx, q.t) // without a marker, the other facts decide
 }
 
-// takeoverBumpsTwice reports whether the coordinator is Kafka's: unlike Redpanda's, its broker has WriteTxnMarkers.
+// takeoverBumpsTwice reports whether a takeover that finds a transaction open is known to bump the epoch twice. Kafka
+// bumps it once to abort the transaction, and again for the successor. An abort of an open transaction at the very next
+// epoch therefore shows that the session still owns the ID. Redpanda bumps the epoch only once, so there such an abort
+// proves nothing.
+//
+// A broker counts as Kafka if it supports WriteTxnMarkers, which Redpanda lacks. The result is false if a lookup fails.
 func (s *Session) takeoverBumpsTwice(ctx context.Context) bool {
 	node, err := s.tc.Coordinator(ctx, transport.TxnCoordinator(s.id))
 	if err != nil {
