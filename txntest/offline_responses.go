@@ -174,7 +174,11 @@ func (c *conn) hideFromFetch(req *kmsg.FetchRequest, resp *kmsg.FetchResponse) {
 }
 
 // hideMarkers gives each lost marker to a producer that does not exist, which keeps the offsets
-// contiguous. It also corrects what a read_committed consumer gets.
+// contiguous. A read_committed consumer gets only the batches before the first transaction that stays open,
+// and a corrected list of aborted transactions.
+//
+// hideMarkers also gives each late batch its producer back. A late batch is one that a transaction has written after
+// its marker was lost, and kfake stores it without a producer: see offline_late.go.
 func (o *offline) hideMarkers(key tp, rp *kmsg.FetchResponseTopicPartition, readCommitted bool) {
 	stable := o.stableOffset(key)
 	rp.LastStableOffset = min(rp.LastStableOffset, stable)

@@ -39,9 +39,13 @@ type shareGroup struct {
 
 	locks    *shareLocks
 	sessions map[shareSessionKey]*shareSession
-	ends     map[sharePart]int64 // the offset after the last record that was ever acquired
+	// ends has, for each partition, the offset after the last record that was ever acquired. kfake rejects an
+	// acknowledgement that goes beyond that offset, so the checks of the locks leave such a batch to kfake. The offset
+	// also shows whether the locked offsets have filled the window, in which case an acknowledgement may make later
+	// records available.
+	ends map[sharePart]int64
 
-	alarm   *alarm // for the next lock that expires
+	alarm   *alarm // calls expire at alarmAt, which is no later than the next expiry of a lock
 	alarmAt time.Time
 
 	settings shareSettings
