@@ -93,7 +93,9 @@ func (c *Client) Repairs(ctx context.Context, id string) bool {
 	return !c.NeverRepairs() && c.MayLoseMarkers(ctx, id)
 }
 
-// MayLoseMarkers reports whether some broker runs an affected release, or has never responded.
+// MayLoseMarkers reports whether some broker runs an affected release, or has never responded. Unlike Repairs, it
+// ignores RepairNever. A session that reads an outcome from a marker must know the risk even if it repairs nothing,
+// and "ktxn check" warns of it.
 //
 // It queries each broker once, and again after a disruption, which may have been an upgrade. Of those later
 // responses it waits only for that of the ID's coordinator, if id is not empty: the disruption may be another
@@ -177,7 +179,8 @@ func (c *Client) isUnlisted(node int32) bool {
 	return err == nil && !slices.Contains(nodes, node)
 }
 
-// knownNodes returns the brokers that the client has heard of. It sends a request only if kgo knows more.
+// knownNodes returns the IDs of the brokers in c.brokerMetas: those that a lane has dialed, or has found in its first
+// Metadata response. It requests the cluster's list instead if the lookup lane has discovered more brokers, or none yet.
 func (c *Client) knownNodes(ctx context.Context) (nodes []int32) {
 	for node := range c.brokerMetas.Range {
 		if node.(int32) >= 0 {

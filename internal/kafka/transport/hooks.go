@@ -10,7 +10,8 @@ import (
 
 // watcher is a hook installed on every kgo client. It invalidates a broker's cached
 // versions when a connection opens or closes, because the broker may have restarted with
-// different ones.
+// different ones. It also stores the address of each broker that is dialed in brokerMetas,
+// which supplies the seeds of new lanes, Client.BrokerMetadata and knownNodes.
 type watcher struct{ c *Client }
 
 func (w watcher) OnBrokerConnect(meta kgo.BrokerMetadata, _ time.Duration, _ net.Conn, _ error) {
@@ -35,6 +36,8 @@ func eventHooks(hooks []kgo.Hook) (parts []kgo.Hook) {
 	return parts
 }
 
+// brokerHooks returns a wrapper for each of h's hooks on connections and requests. The wrappers pass every event on,
+// except that connectHook leaves out the dials that a lane has prevented.
 func brokerHooks(h kgo.Hook) (parts []kgo.Hook) {
 	if h, ok := h.(kgo.HookBrokerConnect); ok {
 		parts = append(parts, connectHook{h})
@@ -57,6 +60,7 @@ func brokerHooks(h kgo.Hook) (parts []kgo.Hook) {
 	return parts
 }
 
+// produceHooks returns a wrapper for each of h's hooks on produced records and batches.
 func produceHooks(h kgo.Hook) (parts []kgo.Hook) {
 	if h, ok := h.(kgo.HookProduceBatchWritten); ok {
 		parts = append(parts, struct{ kgo.HookProduceBatchWritten }{h})
@@ -77,6 +81,7 @@ func produceHooks(h kgo.Hook) (parts []kgo.Hook) {
 	return parts
 }
 
+// consumeHooks returns a wrapper for each of h's hooks on groups, polls and fetched records.
 func consumeHooks(h kgo.Hook) (parts []kgo.Hook) {
 	if h, ok := h.(kgo.HookGroupManageError); ok {
 		parts = append(parts, struct{ kgo.HookGroupManageError }{h})
