@@ -67,6 +67,8 @@ func (v *InitProducerIDRequest) MaxVersion() int16 {
 // set, so that AppendTo appends no body. If it is true after the request has
 // returned, nothing was applied: a kgo client sets the version right before it
 // encodes, and encodes again only if it has written no byte of the first encoding.
+//
+// A caller of [Send] need not check it, because Send sends nothing in that case and returns a [*VersionError].
 func (v *InitProducerIDRequest) Unreadable() bool {
 	needed := v.NeededVersion()
 	return needed > 0 && v.Version < needed
