@@ -16,8 +16,9 @@ var (
 	ErrInvalid = errors.New("invalid argument")
 	// ErrRunning is returned by Run if another Run of the view is in progress.
 	ErrRunning = errors.New("the view is already running")
-	// ErrStopped means that Run has returned, so the view no longer follows its topic. Sync and the first
-	// load then cannot finish, and their error also wraps that of Run.
+	// ErrStopped means that Run has returned, so the view no longer follows its topic. Sync then fails with it.
+	// Get and Range do so only if the first load has not finished; otherwise they keep returning what the view has.
+	// If Run has failed, the error also wraps the cause.
 	ErrStopped = errors.New("the view has stopped")
 	// ErrNoKey means that a record has no key, and so no value in a table. An empty key is a key. Reject
 	// or skip the record. If your handler returns this error, the loop retries it like any other.
