@@ -182,8 +182,13 @@ func (e expected) isAbortReplacedBy(sent Offsets) bool {
 	return isOwnAbort && len(e.offsets.without(sent)) == 0
 }
 
-// mayIncludeLostCommitLocked reports whether t may include a partition or group whose commit marker is lost: that
-// of lost, or another.
+// mayIncludeLostCommitLocked reports whether t may include a partition or group whose commit marker is lost.
+// Failing t would then write an abort marker there, and discard committed records or offsets. lost is the entry that
+// t's write has to pass.
+//
+// Before TV2, t adds a partition at the coordinator before it writes there, so every lost commit that t has touched
+// counts. Under TV2, another entry than lost counts only once admitChecked has set t.decidesLostCommit for it. See
+// "The next transaction already includes the partition" in docs/reference/marker-repair.md.
 func (l *ledger) mayIncludeLostCommitLocked(t *Txn, lost expected) bool {
 	switch {
 	case lost.touched, t.decidesLostCommit:

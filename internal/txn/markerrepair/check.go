@@ -202,6 +202,9 @@ func (c *markerCheck) record(key partition, result loss) {
 }
 
 // recordLoss concludes the check of an entry whose marker is lost, or may be. txn is the transaction that is open there.
+//
+// It stores what the check has found, by which canRepeat decides whether an empty transaction may repeat the marker.
+// If a Begin has left the entry to the watcher, recordLoss undoes that, so that the next Begin considers the new result.
 func (c *markerCheck) recordLoss(key partition, txn ended, result loss) {
 	found := c.entries[key].found
 	c.update(key, func(e *expected) {
