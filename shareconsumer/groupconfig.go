@@ -20,13 +20,17 @@ import (
 const groupResource kmsg.ConfigResourceType = 32
 
 // describeSettings returns the named settings of the consumer's group, or all if there are no keys.
-// They are nil only if no broker has responded.
+// If the request itself fails, the settings are nil. If a broker responds with an error for the group, they
+// are not nil. That error has not been retried, even if it is transient, so a caller may want to retry it.
 func (pr *protocol) describeSettings(ctx context.Context, keys ...string) (query.Settings, error) {
 	return query.DescribeConfigs(ctx, pr.tc, transport.AnyNode(), groupResource, pr.group, keys...)
 }
 
 // startsAtEarliest reports whether the group's share.auto.offset.reset is earliest. It returns false if
 // the setting cannot be read, for example without the DESCRIBE_CONFIGS ACL.
+//
+// Callers need it for a partition that the group has not read yet. With earliest, the group will deliver the records
+// that are already there, so they count as backlog, and the claim log's baseline is the start of the partition.
 func (pr *protocol) startsAtEarliest(ctx context.Context) bool {
 	settings, _ := pr.describeSettings(ctx, offsetReset.name)
 	value := settings[offsetReset.name].Value

@@ -21,7 +21,10 @@ type node struct {
 	fetchedAt time.Time // when the last such fetch was built
 	refetches int       // how many such fetches in a row have quickly followed the one before
 
-	quota     quota
+	// quota delays and shrinks the fetches from this broker once it has throttled one, because the records
+	// of a throttled fetch are locked but not returned.
+	quota quota
+
 	buffered  int       // how many of the node's records are in the consumer's buffer
 	notBefore time.Time // earliest time of the next request after a failure
 	failures  int       // consecutive failed requests
