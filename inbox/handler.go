@@ -107,16 +107,24 @@ func Handler[T any](box *Box, begin Begin[T], handle func(ctx context.Context, t
 
 // handler is the state behind a [Handler], which all of its calls share.
 type handler struct {
-	box       *Box
-	begin     func(context.Context) (transaction, error)
-	err       error // why the arguments of Handler were invalid, or nil
-	trimmer   *trimmer
-	pace      pace
+	box *Box
+	// begin calls the application's Begin, and binds the application's handle function to the new transaction.
+	begin func(context.Context) (transaction, error)
+	// err says why the arguments of Handler were invalid, or is nil.
+	err error
+	// trimmer deletes old marks in the background.
+	trimmer *trimmer
+	// pace learns from earlier calls how many records a transaction can finish in time. On SQLite, it also makes
+	// the transactions take turns.
+	pace pace
+	// isolation remembers what the handler has learned about the isolation level of its transactions.
 	isolation isolation
 
 	// probeMisuse holds an ErrInvalid that a probe has found. A probe cannot end Run, so the next call does.
 	probeMisuse atomic.Pointer[error]
-	progresses  progresses
+	// progresses remembers, for each partition, the last mark that was committed and which checks have passed. Later
+	// calls look for that mark to detect ErrDatabaseBehind, and skip the checks that they need not repeat.
+	progresses progresses
 }
 
 // beginOwn begins a transaction without the application's function.
