@@ -8,7 +8,12 @@ import (
 	"github.com/ktxn/ktxn/internal/sqltext"
 )
 
-// checkGaps rewinds the floor to the gaps below an ID in which rows have been committed.
+// checkGaps looks for rows that have committed late in the gaps, and rewinds the floor to those that it finds. If
+// isRewound is set, the caller must poll again before it sends, or its rows could overtake the late ones.
+//
+// below is the ID at which the last poll began. That poll has covered the IDs from there on, so only the gaps before
+// it are checked. The IDs of the latest gaps are looked up one by one as far as s.lookups allows, and the other gaps
+// are scanned.
 func (s *sendingWorker) checkGaps(ctx context.Context, below int64) (isRewound bool, _ error) {
 	ids, ranges := s.floor.gaps.checks(below, s.lookups.limit())
 	if len(ids)+len(ranges) == 0 {

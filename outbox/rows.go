@@ -21,9 +21,13 @@ type row struct {
 }
 
 // head is a row without its record.
+//
+// Add stores the hash of each record's topic and key in the column key_hash, by which a relay finds the rows that wait
+// behind a failed row. Only selectHeads reads that column. pollRows, which runs only while no row is known to wait,
+// leaves keyHash at 0.
 type head struct {
 	id       int64
-	keyHash  int64 // may be 0 while no row has failed
+	keyHash  int64 // the row's key_hash, or 0 if the head is from pollRows
 	topic    string
 	isFailed bool // the row has been set aside
 	waits    bool // the row waits for its key or its topic; set by sortOut
