@@ -16,7 +16,7 @@ type congestion struct {
 	hasAdvised  bool      // the application has got [GapsLimitSpeed]
 
 	committedBytes  int64 // how much input was committed in the current interval
-	committedBefore int64 // the committedBytes that the latest check has found
+	committedBefore int64 // a copy of committedBytes from the end of the last interval: see isFast
 }
 
 // congestedAfter is how long records may wait, here or in the source.
@@ -74,7 +74,8 @@ func (c *congestion) isTurnoverLate(maxBytes int64) bool {
 	return c.staleChecks >= 1
 }
 
-// isFast reports whether the member commits a quarter of MaxBytes in a second.
+// isFast reports whether the member commits a quarter of MaxBytes in a second. It runs only during a check, after
+// endInterval, so committedBytes and committedBefore both hold the bytes of the interval that has just ended.
 func (c *congestion) isFast(maxBytes int64) bool {
 	bytesPerSecond := max(c.committedBytes, c.committedBefore) * int64(time.Second/congestedAfter)
 	return bytesPerSecond >= maxBytes/4
