@@ -122,6 +122,10 @@ func (s *Session) stateAfterCall() State {
 // This prevents the following sequence: a newer process takes over the IDs, a caller in
 // this process closes its session, and the replacement fences the newer process
 // (TestPoolDoesNotFenceItsSuccessor).
+//
+// The new session also inherits the tenure, by which it tells the effects of the old
+// session's requests from a successor's, and the yield, so that its first Begin still
+// waits for a successor if the old session's would have.
 func (p *Pool) replace(id *poolID, released time.Time) error {
 	old := id.session
 	if err := old.Err(); mayHaveSuccessor(err) {
