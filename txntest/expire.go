@@ -9,6 +9,9 @@ import (
 
 // forgetIfExpired resets t if kfake has expired its transactional ID. As in Kafka, the next
 // InitProducerId then accepts any identity and assigns a new producer ID. t is held.
+//
+// It does not query kfake if t has no producer ID yet, or has a transaction that is open or ending.
+// Nor does it if t is outdated, which means that t is the copy in a frozen node's snapshot.
 func (co *coordinator) forgetIfExpired(t *transaction) error {
 	_, canDescribe := co.c.kfakeKeys[int16(kmsg.DescribeTransactions)]
 	if !canDescribe || t.owner.id < 0 || t.outdated || t.state == stateOngoing || t.preparing() {
@@ -45,6 +48,8 @@ func (c *Cluster) retireProducerID(id int64) error {
 	return errors.Join(produceErr, c.callController(remove))
 }
 
+// callController sends req to each node in turn, until one responds as the controller. It ignores
+// any other error code in that response.
 func (c *Cluster) callController(req kmsg.Request) error {
 	for _, n := range c.nodes {
 		if resp, err := n.admin.call(req); err != nil || !misdirected(resp) {
