@@ -2,6 +2,7 @@ package e2e_test
 
 import (
 	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,6 +27,11 @@ func TestCommitWhileCoordinatorsMove(t *testing.T) {
 	want := make([][]string, len(sessions))
 	commits := make([]atomic.Int64, len(sessions))
 	var work errgroup.Group
+	stop := sync.OnceValue(func() error {
+		close(done)
+		return work.Wait()
+	})
+	defer func() { _ = stop() }() // after a failure, the sessions must not outlive the test
 	for i, s := range sessions {
 		p := k.producer(s)
 		work.Go(func() error {
@@ -42,7 +48,7 @@ func TestCommitWhileCoordinatorsMove(t *testing.T) {
 					p.Produce(k.Ctx(), record(part, fmt.Sprintf("%d-%d", i, n)), nil)
 				}
 				err := s.Commit(k.Ctx())
-				for txnsession.IsOutcomeUnknown(err) {
+				for txnsession.IsOutcomeUnknown(err) && !t.Failed() {
 					err = s.Commit(k.Ctx())
 				}
 				if err != nil {
@@ -60,8 +66,7 @@ func TestCommitWhileCoordinatorsMove(t *testing.T) {
 		require.Eventually(t, func() bool { return commits[m%2].Load() >= before+2 }, quiet, time.Millisecond,
 			"session %d commits after move %d", m%2, m)
 	}
-	close(done)
-	require.NoError(t, work.Wait())
+	require.NoError(t, stop())
 
 	got := make(map[int32]map[byte][]string)
 	for _, r := range k.Committed() {
