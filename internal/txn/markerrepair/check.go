@@ -14,15 +14,19 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
-// everywhere, as the key of a check, covers all expected markers.
+// everywhere is the writeTarget of a check that no write waits for: the watcher's or Begin's. Such a check may query
+// the leader of any partition. It skips the groups to which the open transaction may have sent offsets, since those
+// would look like the offsets of a lost marker.
 var everywhere partition
 
 // markerCheck is one pass over the expected markers of a ledger.
 type markerCheck struct {
 	*ledger
-	// txn is the transaction that waits to write to key. It is nil if key is everywhere.
+	// txn is the transaction whose write waits for the check. It is nil if writeTarget is everywhere.
 	txn *Txn
-	key partition
+	// writeTarget is the partition or group that txn waits to write to. The check considers the other entries too, but
+	// writeTarget determines which leaders and group coordinators it queries: see coversPartition and checkGroups.
+	writeTarget partition
 	// st is the coordinator's description of the ID, if isDescribed is set.
 	st txnState
 	// entries is a copy of the ledger's entries from before st was requested. An entry is deleted from it when its
@@ -46,8 +50,8 @@ type failedQuery struct {
 // check forgets the markers that were written, writes the missing ones if the ACLs allow, and records the
 // loss of the rest. Its requests may take as long as limit; isComplete is false if one has failed. It returns
 // the coordinator's state. The caller holds the turn.
-func (l *ledger) check(ctx context.Context, limit time.Duration, t *Txn, key partition) (_ txnState, isComplete bool, _ error) {
-	c := markerCheck{ledger: l, txn: t, key: key}
+func (l *ledger) check(ctx context.Context, limit time.Duration, t *Txn, writeTarget partition) (_ txnState, isComplete bool, _ error) {
+	c := markerCheck{ledger: l, txn: t, writeTarget: writeTarget}
 	l.mu.Lock()
 	l.checking = true
 	c.entries = maps.Clone(l.markers)
@@ -158,7 +162,7 @@ func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
 	ongoing := c.st.IsOngoing()
 	t := c.txn
 	isCurrent := t != nil && now == t.Identity // the coordinator's state is that of the writer's epoch
-	if isCurrent && e.touched && sharesMarker(key, c.key) {
+	if isCurrent && e.touched && sharesMarker(key, c.writeTarget) {
 		isOmitted := t.TV2 && !key.IsGroup() && !c.st.Lists(key.Topic, key.Index)
 		if !ongoing || isOmitted { // the failed attempt had no effect
 			e.touched = false

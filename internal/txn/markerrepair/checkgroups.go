@@ -71,7 +71,7 @@ func (c *markerCheck) checkGroups(ctx context.Context, keys []partition) {
 	for _, key := range keys {
 		e := c.entries[key]
 		// In the background, the open transaction's own offsets would look like those of a lost marker.
-		isDue := c.key.IsGroup() || (c.key == everywhere && !e.touched)
+		isDue := c.writeTarget.IsGroup() || (c.writeTarget == everywhere && !e.touched)
 		if !key.IsGroup() || !isDue || ctx.Err() != nil {
 			continue
 		}

@@ -105,7 +105,7 @@ type topicAt struct {
 // checkPartitions checks the partitions among keys. topics is the metadata of the coordinator's broker, and
 // disruptions is the netclient's count from before that was requested.
 func (c *markerCheck) checkPartitions(ctx context.Context, keys []partition, topics map[string]*transport.Topic, disruptions uint64) {
-	written, _ := partitionOf(topics[c.key.Topic], c.key.Index)
+	written, _ := partitionOf(topics[c.writeTarget.Topic], c.writeTarget.Index)
 	leaders := make(map[topicAt]*leaderCheck)
 	for _, key := range keys {
 		if key.IsGroup() {
@@ -153,10 +153,10 @@ func (c *markerCheck) checkPartitions(ctx context.Context, keys []partition, top
 // A write does not wait for a leader that the transaction does not need, since it may be frozen. Its own
 // leader's other topics are included for a successor, so that one Begin repairs them all.
 func (c *markerCheck) coversPartition(key partition, e expected, sharesLeader bool) bool {
-	if c.key == everywhere {
+	if c.writeTarget == everywhere {
 		return true
 	}
-	isInWrittenTopic := key.Topic == c.key.Topic && !c.key.IsGroup()
+	isInWrittenTopic := key.Topic == c.writeTarget.Topic && !c.writeTarget.IsGroup()
 	needsLeader := sharesLeader || e.touched
 	isOnlyPredecessors := e.inherited && !e.touched
 	return (isInWrittenTopic && needsLeader) || (sharesLeader && isOnlyPredecessors)

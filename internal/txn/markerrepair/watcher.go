@@ -80,7 +80,7 @@ type StandIn func(id string, timeout time.Duration, held coordinator.Identity, v
 // the next transaction of an idle session. Its timer runs only while there are ledgers.
 type watcher struct {
 	tc            *transport.Client
-	errLostMarker error
+	errLostMarker error // the sentinel that errors about a lost marker wrap
 	standIn       StandIn
 
 	outputs outputs // the topics that the netclient's loops have written to

@@ -63,7 +63,7 @@ func (c *markerCheck) applyProducer(ctx context.Context, key, in partition, lead
 	// Before TV2, the marker would also decide what the open transaction writes meanwhile, or has
 	// written. A commit's last sequence number rules out the latter.
 	endsWithCommit := !key.IsGroup() && txn.verdict == Committed && p.LastSequence == e.lastSeq
-	isHeldBack := key == c.key // the write that has caused the check waits for it
+	isHeldBack := key == c.writeTarget // the write that has caused the check waits for it
 	isUnwritten := endsWithCommit && isHeldBack
 	mayBeWritten := e.touched || isLive
 	sharesEpoch := !txn.tv2 && mayBeWritten && !isUnwritten
