@@ -9,11 +9,13 @@ type onMissOpt func(missed int, left time.Duration, err error)
 
 func (onMissOpt) heartbeatOpt() {}
 
-// OnMiss sets a function to call after each failed beat that will be retried,
-// for example to log it. missed is the number of failures since the last
-// success, left is the time until the deadline, and err is the beat's error. fn
-// is not called for a beat that stops the loop, or that was interrupted because
-// the loop stopped.
+// OnMiss sets a function to call after a failed beat, for example to log it.
+// missed is the number of failures since the last success, left is the time
+// until the deadline, and err is the beat's error.
+//
+// fn is also called for the last failure before the deadline, although no retry
+// follows. It is not called for a [Permanent] error, or for a beat that returns
+// after the deadline or after the loop was stopped.
 //
 // fn runs on the loop's goroutine, so the next beat waits for it. It must not
 // call [Loop.Stop].
