@@ -10,7 +10,7 @@ import (
 	"github.com/ktxn/ktxn/outbox"
 )
 
-// batchLockWait is how long a transaction waits for a lock while it holds those of other records (rule 11).
+// batchLockWait is how long a transaction waits for a lock while it holds those of other records (rule 11 in call.go).
 // It is far below the second after which PostgreSQL looks for a deadlock. InnoDB looks immediately, so it
 // matters that this is rounded down to 0 s on MariaDB.
 //

@@ -13,7 +13,7 @@ import (
 )
 
 // canary is a row that a transaction on MySQL inserts after its marks, and deletes before it commits. So
-// another transaction sees it only if the function has committed the marks (rule 9).
+// another transaction sees it only if the function has committed the marks (rule 9 in call.go).
 //
 // It is a stored format: a row of the marks' table with the group, canaryTopic, partition and offset 0,
 // and a random hash.

@@ -10,7 +10,7 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/query"
 )
 
-// checks applies rules 12 and 13 to one call. Its zero value checks nothing.
+// checks applies rule 12 in lastmark.go and rule 13 in floor.go to one call. Its zero value checks nothing.
 type checks struct {
 	audit
 	partitions   map[partition]*checkedPartition // the partitions of the call's records

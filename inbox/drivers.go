@@ -23,6 +23,8 @@ func isCausedByWrites(err error) bool {
 }
 
 // isMissingOrDenied reports whether a statement cannot find or may not use its table or columns on PostgreSQL.
+// Box.remove deletes marks that its own transaction has inserted, so it takes such an error to mean that the
+// application's function has changed the schema or role since.
 func isMissingOrDenied(err error) bool { return sqltext.Matches(err, "SQLSTATE 42") }
 
 func isDuplicateKey(err error) bool {

@@ -22,7 +22,7 @@ type mark struct {
 	topic     string
 	partition int32
 	offset    int64
-	hash      int64
+	hash      int64 // of the record's timestamp, key and value, since a recreated topic reuses offsets
 }
 
 func markOf(r *kgo.Record) mark { return mark{r.Topic, r.Partition, r.Offset, hashOf(r)} }
@@ -96,7 +96,7 @@ func sorted(marks []mark) []mark {
 var errLastMarkMissing = errors.New("the last mark of a partition is missing")
 
 // insertAfter is insert, but returns errLastMarkMissing unless the expected marks exist. tx must then be rolled
-// back, because insertAfter finds out by inserting them: see rule 15.
+// back, because insertAfter finds out by inserting them: see rule 15 in owntx.go.
 func (b *Box) insertAfter(ctx context.Context, tx outbox.Tx, expected, marks []mark, idleTimeout time.Duration) (int64, error) {
 	switch {
 	case len(expected) == 0:
@@ -187,7 +187,7 @@ func (b *Box) exec(ctx context.Context, tx outbox.Tx, template string, args ...a
 func (c *call) insertMarks(ctx context.Context, tx transaction, n int) (int64, error) {
 	expected := c.checks.beforeInsert(c.marks[:n])
 	inserted, err := c.handler.box.insertAfter(ctx, tx, expected, c.marks[:n], c.idleTimeout)
-	if err == nil && inserted == int64(n) && !c.IsProbe() { // rule 17
+	if err == nil && inserted == int64(n) && !c.IsProbe() { // rule 17 in origins.go
 		inserted, err = c.insertOrigins(ctx, tx, n)
 	}
 	return inserted, retriable("mark", err)

@@ -25,8 +25,8 @@ import (
 // Offset 7 has no mark, so it would take effect a second time. And if the restore has lost the effect of 50, both
 // would take effect.
 //
-// The copy keeps its own mark, which rule 12 and earlier releases look for. An original below the floor gets none: the
-// group cannot return to it, and no marks may precede a floor.
+// The copy keeps its own mark, which rule 12 in lastmark.go and earlier releases look for. An original below the
+// floor gets none: the group cannot return to it, and no marks may precede a floor.
 
 // origins maps the mark of each replayed record in a call to the mark of its original. It is nil if there are none.
 type origins map[mark]mark
@@ -148,7 +148,7 @@ func (c *call) insertOrigins(ctx context.Context, tx transaction, n int) (int64,
 		return int64(n), nil
 	}
 	inserted, err := c.handler.box.insert(ctx, tx, originals, 0)
-	// Rule 18: a mark that existed must not get a twin. If only some existed, the caller rolls tx back.
+	// Rule 18 in twins.go: a mark that existed must not get a twin. If only some existed, the caller rolls tx back.
 	areAllNew := err == nil && inserted == int64(len(originals))
 	if areAllNew {
 		_, err = c.handler.box.insert(ctx, tx, twinsOf(originals), 0)

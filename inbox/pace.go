@@ -18,7 +18,7 @@ type pace struct {
 	turns turns
 }
 
-// conflict is a lock timeout, deadlock or similar failure of a transaction with several records (rule 11).
+// conflict is a lock timeout, deadlock or similar failure of a transaction with several records (rule 11 in call.go).
 type conflict struct {
 	at   time.Time
 	size int // the most records in a transaction right after the conflict

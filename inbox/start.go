@@ -10,7 +10,7 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-// start applies rule 12 when a Run begins. After a restore, no record may arrive for so long that Kafka
+// start applies rule 12 in lastmark.go when a Run begins. After a restore, no record may arrive for so long that Kafka
 // deletes those whose effects were lost.
 func (h *handler) start(loop *loopcall.Loop) {
 	if h.err == nil && loop.Group == h.box.group && !loop.IsShareGroup {

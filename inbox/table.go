@@ -7,7 +7,7 @@ import (
 	"github.com/ktxn/ktxn/internal/sqltext"
 )
 
-// checkTable inserts a made-up mark twice, and rolls back. Rule 1 needs the row counts to be 1 and 0, which
+// checkTable inserts a made-up mark twice, and rolls back. Rule 1 in call.go needs the row counts to be 1 and 0, which
 // partitioning the table can change.
 func (b *Box) checkTable(ctx context.Context, begin beginFunc, p partition, offset int64) error {
 	if b.table.Dialect == sqltext.SQLite {

@@ -97,7 +97,10 @@ func (t ownTx) trimLowest(ctx context.Context, lastFloor int64, at position) (de
 	if err != nil || last == none {
 		return 0, floor, err
 	}
-	if floor == 0 { // rule 18: without a known floor, the batch may be below the offset at which the group began
+	if floor == 0 {
+		// Without a known floor, the batch may be below the offset at which the group began (rule 18 in twins.go). It may
+		// leave a floor only if it has a visited row, which shows that the group has read that offset. The other rows are
+		// for origins, the originals of replayed dead letters, which the group may never have read.
 		first, err := t.firstVisited(ctx, last)
 		switch {
 		case err != nil:
@@ -126,7 +129,7 @@ func (t ownTx) endOfBatch(ctx context.Context, from int64, at position) (int64, 
 // process has trimmed or renewed them, and the transaction must be rolled back.
 //
 // The last mark becomes the floor by an UPDATE. The concurrent DELETE of an earlier release would miss an
-// inserted row, and a floor that outlives the marks above it would look like a loss to rule 12.
+// inserted row, and a floor that outlives the marks above it would look like a loss to rule 12 in lastmark.go.
 func (t ownTx) raiseFloor(ctx context.Context, from, last int64, hash floorHash) (int64, error) {
 	if _, err := t.exec(ctx, sqltext.Of(`DELETE FROM {}`).Join(t.between(from, last+1)).Add(` AND hash_v1 = ?`, int64(hash))); err != nil {
 		return 0, err

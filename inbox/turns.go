@@ -15,7 +15,7 @@ const (
 	pauseFor = 125 * time.Millisecond
 )
 
-// turns runs a handler's transactions on SQLite one at a time, with pauses for other writers (rule 10).
+// turns runs a handler's transactions on SQLite one at a time, with pauses for other writers (rule 10 in call.go).
 // Its zero value is ready for use.
 type turns struct {
 	init  sync.Once

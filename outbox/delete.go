@@ -11,7 +11,7 @@ import (
 	"github.com/ktxn/ktxn/internal/sqltext"
 )
 
-// advance moves the state to a new batch and position, if it is still at the previous batch (rule 6).
+// advance moves the state to a new batch and position, if it is still at the previous batch (rule 6 in relay.go).
 const advance = `UPDATE {_state} SET batch = ?, "position" = ? WHERE box = ? AND batch = ? AND id = 1`
 
 // deleteSent deletes the rows of the receipts between two progresses, by id and nonce (rule 5), and then

@@ -3,7 +3,7 @@ package outbox
 import "math"
 
 // A poll that began at the lowest ID would read every row that waits, and every deleted row that an old
-// snapshot keeps alive. So it begins at a floor, below which each ID is accounted for (rule 1):
+// snapshot keeps alive. So it begins at a floor, below which each ID is accounted for (rule 1 in relay.go):
 //
 //   - Its row was read, and has since been deleted.
 //   - Its row waits for a topic or a failed row. When that hold ends, the floor goes back to it.

@@ -60,7 +60,7 @@ type rowID struct{ id, nonce int64 }
 
 // receipt lists the rows of one Kafka transaction. A box's receipts are numbered from 1.
 type receipt struct {
-	batch int64
+	batch int64 // the receipt's number
 	rows  []rowID
 }
 

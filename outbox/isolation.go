@@ -10,7 +10,7 @@ import (
 	"github.com/ktxn/ktxn/internal/sqltext"
 )
 
-// isolation knows whether PostgreSQL's default is stricter than READ COMMITTED (rule 17). Only then does each
+// isolation knows whether PostgreSQL's default is stricter than READ COMMITTED (rule 17 in relay.go). Only then does each
 // statement set its level, which costs a query two round trips. A SET for the connection would be cheaper,
 // but behind PgBouncer it would weaken the application's transactions.
 //

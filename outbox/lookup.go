@@ -61,7 +61,7 @@ func (s *sendingWorker) lookUpSoon(ctx context.Context, names []string) error {
 
 var errOwnTopic = errors.New("it is the topic of the relay's receipts")
 
-// lookUp queries the state of the topics, and enters each in s.writable or skips it (rule 12).
+// lookUp queries the state of the topics, and enters each in s.writable or skips it (rule 12 in relay.go).
 func (s *sendingWorker) lookUp(ctx context.Context, names []string) error {
 	found, err := query.LookUpTopics(ctx, s.tc, names)
 	if err != nil {

@@ -7,7 +7,7 @@ import (
 	"github.com/ktxn/ktxn/internal/sqltext"
 )
 
-// pageRows is the most rows that a statement reads, other than a batch (rule 16).
+// pageRows is the most rows that a statement reads, other than a batch (rule 16 in relay.go).
 const pageRows = 10_000
 
 // eachPage divides the table from an ID on into pages of up to pageRows rows. It calls visit with the condition for

@@ -31,7 +31,7 @@ type sendingWorker struct {
 	ahead    *pageAhead           // the page that was read ahead for the next poll, or nil
 }
 
-// recover deletes the rows that earlier sessions have sent. The order matters (rule 3): receipts read
+// recover deletes the rows that earlier sessions have sent. The order matters (rule 3 in relay.go): receipts read
 // before the start record is committed could lack a predecessor's last one. If recover returns neither isReady nor an
 // error, the caller must start another session.
 func (s *sendingWorker) recover(ctx context.Context) (isReady bool, _ error) {

@@ -49,7 +49,7 @@ func (s *sendingWorker) handleFailure(rows []row, err error) error {
 		return err
 	case isTopicFailure(err):
 		s.skipTopic(failed.topic, failed.err)
-	default: // rule 13
+	default: // rule 13 in relay.go
 		s.sizer.aborted()
 		s.log(kgo.LogLevelDebug, "a batch was rejected, and the next ones are sifted", "rows", len(rows), "err", err)
 	}

@@ -46,7 +46,7 @@ const fewRows = 256
 
 var errStateChanged = errors.New("the state is not what this relay has left: it was restored, failed over or reset, or another relay is working")
 
-// withBatch returns a query for the lowest IDs, whose first column is the state's batch (rule 7).
+// withBatch returns a query for the lowest IDs, whose first column is the state's batch (rule 7 in relay.go).
 func (s *store) withBatch(at progress, columns string, condition sqltext.Statement, limit int) sqltext.Statement {
 	st := s.lowest(`coalesce((SELECT batch FROM {_state} WHERE id = 1 AND box = ?), -1), `+columns, condition, limit)
 	st.Args = slices.Insert(st.Args, 0, any(at.box))

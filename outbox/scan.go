@@ -14,7 +14,7 @@ type rowScanner struct {
 	batch, id, nonce, partition, timestamp integer
 	failure, key, value, headers           blob
 	topic                                  string
-	columns                                []any
+	columns                                []any // pointers to the fields above, as the arguments of Scan
 }
 
 // scan returns the current row, the state's batch that was selected with it, and whether the row has been set aside.

@@ -93,7 +93,8 @@ func (s *sender) awaitMarkers(ctx context.Context) { door.Of(s.session).AwaitMar
 
 var errReinitialized = errors.New("the session was initialized again, so another relay may have worked in between")
 
-// begin begins a transaction, and fails with errReinitialized if that has changed the session's identity (rule 4).
+// begin begins a transaction, and fails with errReinitialized if that has changed the session's identity
+// (rule 4 in relay.go).
 func (s *sender) begin(ctx context.Context) error {
 	if err := s.session.Begin(ctx); err != nil {
 		return err

@@ -32,7 +32,7 @@ func newSizer(cfg relayConfig) sizer {
 // next returns the most rows that the next batch may have.
 func (s *sizer) next() int { return min(s.fitting, s.timely, s.siftable, s.growth.limit()) }
 
-// shouldSift reports whether a row was rejected so recently that the next batch should be sifted (rule 13).
+// shouldSift reports whether a row was rejected so recently that the next batch should be sifted (rule 13 in relay.go).
 func (s *sizer) shouldSift() bool { return time.Since(s.rejectedAt) < siftFor }
 
 // selected learns the size of rows from the result of a query. It lets the next batch fill only four fifths of

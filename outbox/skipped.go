@@ -13,7 +13,7 @@ import (
 )
 
 // skippedTopics are those whose rows stay in the table for now. One record for such a topic would hold up
-// its whole transaction, and then fail it (rule 12).
+// its whole transaction, and then fail it (rule 12 in relay.go).
 type skippedTopics struct {
 	byName   map[string]*skippedTopic
 	failures map[string]int // how often each topic has failed since one of its rows was last sent

@@ -44,7 +44,7 @@ func (s *store) readState(ctx context.Context, name string) (st state, _ error) 
 		return st, fmt.Errorf("reading %s: %w", s.table.Expand(`{_state}`), err)
 	case minVersion > schemaVersion:
 		return st, fmt.Errorf("%w: the tables require schema version %d, and this release has %d", ErrVersion, minVersion, schemaVersion)
-	case st.name != "" && st.name != name: // rule 9
+	case st.name != "" && st.name != name: // rule 9 in relay.go
 		return st, fmt.Errorf("%w: use %q, or stop its relays and call Reset", ErrOtherName, st.name)
 	}
 	return st, nil

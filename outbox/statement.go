@@ -19,7 +19,7 @@ func (s *store) number(n int64) sqltext.Statement {
 // planEachTime is a condition for PostgreSQL, whose parameter is true. Without it, a prepared statement keeps
 // the sequential scan that was best for an empty table, until autovacuum has noticed a backlog. The subquery
 // never runs. It only makes a generic plan look more expensive than one for the actual parameters, which omits
-// it. Setting plan_cache_mode instead would take a transaction (rule 10), or change the caller's connections.
+// it. Setting plan_cache_mode instead would take a transaction (rule 10 in relay.go), or change the caller's connections.
 const planEachTime = `(? OR (SELECT count(*) FROM generate_series(1, 1000000000)) = 0)`
 
 // preferIndex is a condition for PostgreSQL that is always true, for queries in the order of the IDs. Its

@@ -12,7 +12,7 @@ import (
 )
 
 // store runs the statements on an outbox's tables. Each is a transaction of its own, and none takes an
-// advisory lock: a frozen relay would block its successor (rule 10).
+// advisory lock: a frozen relay would block its successor (rule 10 in relay.go).
 type store struct {
 	db        *sql.DB
 	table     sqltext.Table

@@ -94,7 +94,7 @@ func (w *worker) run(ctx context.Context) error {
 func (w *worker) standbyInterval() time.Duration { return min(w.cfg.lease/10, time.Second) }
 
 // awaitLease returns once the worker holds the lease, or ctx is done. It takes over when the heartbeat has
-// stood still for a lease by this process's clock, so clocks need not agree (rule 11).
+// stood still for a lease by this process's clock, so clocks need not agree (rule 11 in relay.go).
 func (w *worker) awaitLease(ctx context.Context) error {
 	var seen lease       // the lease as it was last read
 	var seenAt time.Time // when it was first read with that value; zero at the start and after an error

@@ -93,8 +93,9 @@ var (
 	errCutOff     = errors.New("the view was cut off or behind for longer than the topic's delete.retention.ms")
 )
 
-// listEnds lists the topic's high watermarks (rules 1 and 3). If it succeeds, l.contents fit the topic, and l.goal has
-// an end for each partition. It creates either of them if that is nil, and replaces contents that do not fit.
+// listEnds lists the topic's high watermarks (rules 1 and 3 in loader.go). If it succeeds, l.contents fit the topic,
+// and l.goal has an end for each partition. It creates either of them if that is nil, and replaces contents that do
+// not fit.
 func (l *loader) listEnds(ctx context.Context) (*query.Ends, error) {
 	ctx, cancel := context.WithTimeout(ctx, listTimeout)
 	defer cancel()

@@ -15,6 +15,9 @@ import (
 // tombstoneClock knows whether compaction may have removed a tombstone that a view has not read (rule 5 in loader.go).
 // A tombstone that was written after the view last read to the end stays for at least the retention. So the next read
 // must finish within that time.
+//
+// The clock therefore also tells the loader when to set its next [goal]: the topic's current high watermarks, up to
+// which the loader then reads.
 type tombstoneClock struct {
 	// caughtUpAt is when the last successful read began, or the current load. Only later tombstones can be missing.
 	caughtUpAt time.Time
