@@ -26,7 +26,7 @@ type group struct {
 
 	records, deadLetters, discarded, retries float64
 	output, rebalances, handlerSeconds       float64
-	passedOver                               float64
+	passedOver                               float64            // records skipped because they were replayed for another group
 	failures                                 map[string]float64 // by Op, of which there are a few dozen
 }
 

@@ -10,10 +10,10 @@ import (
 
 // earlyTxn is the transaction of a call that may write before it returns.
 type earlyTxn struct {
-	join     func() error // see member.Call.Join
+	join     func() error // opens the transaction for the rest of the call; see member.Call.Join
 	txns     *looptxn.Transactions
 	work     context.Context // is canceled StopTimeout after a stop
-	produced *atomic.Int64   // see member.Call.Produced
+	produced *atomic.Int64   // counts the output records; see member.Call.Produced
 
 	turn    chan struct{} // a one-slot channel that guards what follows, and is held while writing
 	joined  bool          // join has been called, successfully or not

@@ -36,11 +36,11 @@ type config struct {
 	commitEvery      time.Duration
 	retryFor         time.Duration
 	stopTimeout      time.Duration
-	deadLetters      string
-	hasDeadLetters   bool // DeadLetters was given, even if with an empty topic
-	findsDropped     bool // DeadLetterDropped was given
-	commitsPastGaps  bool // CommitPastGaps was given
-	waitsForTopics   bool // kgo.UnknownTopicRetries is unlimited
+	deadLetters      string // the dead-letter topic, if any
+	hasDeadLetters   bool   // DeadLetters was given, even if with an empty topic
+	findsDropped     bool   // DeadLetterDropped was given
+	commitsPastGaps  bool   // CommitPastGaps was given
+	waitsForTopics   bool   // kgo.UnknownTopicRetries is unlimited
 	producerOpts     []kgo.ProducerOpt
 	defaultTopic     string // the value of kgo.DefaultProduceTopic
 	oneTopic         bool   // the producer ignores the Topic of records

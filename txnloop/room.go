@@ -5,10 +5,12 @@ import "context"
 // room is how much output a concurrent call may hold. It grows in steps that the scheduler grants.
 // Tx.mu guards it.
 type room struct {
-	request func(bytes int64) <-chan struct{} // see member.Call.RequestRoom; nil if the call needs no grants
-	step    int64                             // the initial room, and what each request adds beyond the bytes that are needed
-	bytes   int64                             // how much the call may hold, including a pending grant
-	pending <-chan struct{}                   // is closed when the last request is granted; nil once the call has seen that
+	// request returns a channel that is closed once the call may hold that many more bytes: see member.Call.RequestRoom.
+	// It is nil if the call needs no grants.
+	request func(bytes int64) <-chan struct{}
+	step    int64           // the initial room, and what each request adds beyond the bytes that are needed
+	bytes   int64           // how much the call may hold, including a pending grant
+	pending <-chan struct{} // is closed when the last request is granted; nil once the call has seen that
 }
 
 // minRoomStep is the smallest step. It keeps ordinary calls from ever requesting room.

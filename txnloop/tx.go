@@ -31,7 +31,7 @@ type Tx struct {
 	topics    []string       // the topics of the input, to which it must not be forwarded; empty with oneTopic
 	oneTopic  bool           // the producer ignores the Topic of records
 	failures  []int          // how often each record in read has failed; nil if none has
-	isProbe   bool           // see IsProbe
+	isProbe   bool           // the call is a probe, so its output is discarded
 	maxHeld   int64          // the bytes of output beyond which the call writes early, or else is too large
 	maxWrites int64          // the bytes of a table's values after which Each ends the call
 	onLateUse func(error)    // reports a use after the call that cannot return an error; nil without a loop
@@ -57,7 +57,7 @@ type Tx struct {
 	rejected     map[int]error       // the causes that were given to Reject, by the index of the record
 	skipped      []int               // the indexes of the records that needed no work, according to a linked handler
 	misuse       error               // the handler's first mistake that no retry fixes; it ends Run
-	timeLimit    time.Duration       // see takeTimeLimit
+	timeLimit    time.Duration       // after how long the handler may leave records; 0 if it may not, or after takeTimeLimit
 	leftRecords  int                 // how many records at the end of the input are left for another call
 }
 

@@ -26,9 +26,9 @@ type Committer struct {
 }
 
 type committerConfig struct {
-	inFlight int                    // see MaxInFlight
-	progress func(done, failed int) // see OnProgress; may be nil
-	session  []Opt                  // see SessionOpts
+	inFlight int                    // how many transactions are ended at a time; see MaxInFlight
+	progress func(done, failed int) // called after each transaction; may be nil; see OnProgress
+	session  []Opt                  // the options of the resumed sessions; see SessionOpts
 }
 
 // CommitterOpt is an option for [NewCommitter].

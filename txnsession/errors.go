@@ -51,12 +51,12 @@ var (
 type flags uint8
 
 const (
-	isNotCommitted flags = 1 << iota // see IsNotCommitted
-	isUnknown                        // see IsOutcomeUnknown
-	isAbortable                      // see IsAbortable
-	isFatal                          // see IsFatal
-	isFenced                         // see IsFenced
-	isNeverSent                      // see NeverSent
+	isNotCommitted flags = 1 << iota // the transaction is not committed, and no later call can commit it
+	isUnknown                        // a commit or abort was sent and got no conclusive response
+	isAbortable                      // the session can continue after Abort
+	isFatal                          // the session is no longer usable
+	isFenced                         // another owner has taken over the transactional ID
+	isNeverSent                      // no byte of the request has left the process
 	isClassified                     // this package has classified the error, so an unset flag means false
 	hasOwnAdvice                     // the cause says what to do next, so the text omits the state and the allowed calls
 )

@@ -17,16 +17,16 @@ func (sessionOpt) sessionOpt() {}
 
 // config holds a session's options.
 type config struct {
-	txnTimeout       time.Duration // see TransactionTimeout
+	txnTimeout       time.Duration // how long a transaction may stay open; see TransactionTimeout
 	txnTimeoutSet    bool          // txnTimeout is the application's choice, not the default
-	sessionTimeout   time.Duration // see TransactionSessionTimeout
-	requireHeartbeat bool          // see RequireHeartbeat
-	twoPhase         bool          // see TwoPhaseCommit
-	resumePreTV2     bool          // see AllowResumeOldRules
-	ownConnection    bool          // see OwnConnection
+	sessionTimeout   time.Duration // how long the coordinator waits for a heartbeat; see TransactionSessionTimeout
+	requireHeartbeat bool          // Initialize fails if the cluster has no TxnHeartbeat
+	twoPhase         bool          // transactions have no time limit (KIP-939); see TwoPhaseCommit
+	resumePreTV2     bool          // a session resumed from only an identity may end its transaction before TV2; see AllowResumeOldRules
+	ownConnection    bool          // the session does not share its coordinator connections
 	hasExactTimeout  bool          // InitProducerId carries no tag: the marker repair has its own use for the timeout
-	ofLoop           bool          // see inside.UseForLoop
-	isManaged        bool          // see inside.SetManaged
+	ofLoop           bool          // the session is one of txnloop's, and alternates with another; see inside.UseForLoop
+	isManaged        bool          // a loop or sink repeats the work of a failed transaction; see inside.SetManaged
 }
 
 // TransactionTimeout sets how long a transaction may stay open before the

@@ -66,7 +66,7 @@ type offsetsFate struct{ isCommitted, isAborted atomic.Bool }
 // polledRange is the records of one poll in one partition.
 type polledRange struct {
 	first, next int64        // the offset of the first record, and the offset after the last
-	polledAt    uint64       // by pollClock
+	polledAt    uint64       // when the range was polled, by pollClock
 	sentIn      *offsetsFate // the last transaction whose offsets have included them; nil if none has
 }
 

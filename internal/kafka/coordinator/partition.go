@@ -36,8 +36,9 @@ func (p Partition) String() string {
 // are -1 if unknown. A direct failover bumps the epoch once; losing and regaining a leader, twice.
 func MayHaveLostLeader(then, now int32) bool { return then < 0 || now < then || now > then+1 }
 
-// PartitionMaps pools empty maps across all sessions, so an idle session has none, and a
-// small transaction does not allocate them.
+// PartitionMaps pools empty maps across all sessions, so that a small transaction need not allocate them. A map
+// returns to the pool when its entries are no longer needed. Some entries outlast their transaction, such as
+// sequence numbers and expected markers, so an idle session may still hold maps.
 type PartitionMaps[V any] struct{ pool sync.Pool }
 
 // Set stores v under p in *m. If *m is nil, Set first takes a map from the pool, or makes one.

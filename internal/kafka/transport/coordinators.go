@@ -34,7 +34,7 @@ const maxKnown = 1 << 16
 // for it.
 type coordinatorCache struct {
 	c    *Client
-	kind int8
+	kind int8 // coordinatorGroup or coordinatorTxn
 
 	mu      sync.Mutex // guards what follows
 	known   map[string]cachedCoordinator

@@ -120,8 +120,8 @@ type grant struct {
 // sender identifies requests that must stay in order: those of a transactional ID, or of one writer
 // or consumer.
 type sender struct {
-	id     string
-	serial uint32
+	id     string // the transactional ID, if any
+	serial uint32 // tells apart the senders that have no id
 }
 
 // route identifies the requests of one sender to one broker.

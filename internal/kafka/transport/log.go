@@ -98,7 +98,7 @@ const (
 // Over on success. A WaitLog is not safe for concurrent use.
 type WaitLog struct {
 	log     kgo.Logger
-	what    string
+	what    string // what is awaited, such as "another transaction to end"
 	began   time.Time
 	next    time.Time // when the next line is due
 	logged  bool      // a warning was logged for this wait

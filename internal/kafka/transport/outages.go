@@ -25,7 +25,7 @@ type outages struct {
 	lastOutage  atomic.Uint64 // value of disruptions after the last disruption that was an outage
 	releases    releases
 
-	watcher door.Slot
+	watcher door.Slot // holds the client's one watcher of lost markers
 }
 
 // Disruptions counts the failed attempts whose error satisfies [IsDisruption]. It does not

@@ -56,8 +56,8 @@ func (c *Client) TakeTurn(ctx context.Context, id string) (l *Lane, release func
 
 // LateTakeovers are first InitProducerId requests of one ID that may reach the coordinator after their retries.
 type LateTakeovers struct {
-	timeouts []int32
-	until    time.Time
+	timeouts []int32   // the requests' transaction timeouts, in milliseconds
+	until    time.Time // after this time, none is expected to arrive
 }
 
 // Timeouts returns the requests' transaction timeouts in milliseconds, or nil once they are no longer expected.

@@ -62,8 +62,8 @@ type versionCache struct {
 	mu    sync.Mutex // guards what follows
 	nodes map[int32]*nodeEntry
 
-	updates     func() uint64 // see WatchFeatureUpdates; nil with a real cluster
-	seenUpdates uint64
+	updates     func() uint64 // counts feature updates; nil with a real cluster; see WatchFeatureUpdates
+	seenUpdates uint64        // the last result of updates; a change invalidates all entries
 }
 
 // nodeEntry is the cache entry of one node.

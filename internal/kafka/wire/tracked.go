@@ -109,15 +109,15 @@ type tracked struct {
 	req  kmsg.Request
 	self Tracked // what Track returned
 
-	highest  int16       // by CapVersion
-	required int16       // by RequireVersion
-	once     bool        // by WriteOnce
-	guard    DialGuard   // by GuardDial
+	highest  int16       // the highest version to write; set by CapVersion
+	required int16       // the lowest version to write; set by RequireVersion
+	once     bool        // kgo must not repeat a failed write; set by WriteOnce
+	guard    DialGuard   // consulted before kgo opens a connection; set by GuardDial
 	ctx      sendContext // passed to kgo by Send
 
 	onWritten func()
-	written   atomic.Bool
-	tooOld    atomic.Bool
+	written   atomic.Bool // kgo has encoded a body that a broker can apply
+	tooOld    atomic.Bool // kgo has chosen a version below minVersion
 }
 
 func (t *tracked) base() *tracked { return t }

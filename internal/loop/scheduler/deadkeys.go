@@ -9,7 +9,7 @@ type deadKeys map[uint64]deadKey
 // deadKey is when a key's last record was condemned.
 type deadKey struct {
 	at  time.Time
-	seq uint64
+	seq uint64 // the clock's seq at that time; a record with a higher one was fetched later
 }
 
 // maxDeadKeys limits the keys that a partition remembers.

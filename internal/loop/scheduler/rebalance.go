@@ -11,8 +11,8 @@ type rebalance[R comparable] struct {
 // revocation is a [Revoking] that has not been allowed yet.
 type revocation[R comparable] struct {
 	partitions []*partition[R]
-	suspend    bool
-	allow      func()
+	suspend    bool   // the work on all other partitions must finish too, and none starts until Rejoined
+	allow      func() // passed back in AllowRebalance
 }
 
 // isWaiting reports whether a rebalance waits for a drain.

@@ -25,10 +25,14 @@ import (
 type turns[R comparable] struct {
 	concurrency, maxRecords int // as in the Config
 
-	isOn      bool                   // the member is congested
-	lines     [numQueues][]ticket[R] // for each queue, the partitions that have records in it, in no order
-	ended     int64                  // how many turns have ended
-	rotatedAt time.Time              // when a backlog or the longest waiting partition was last served
+	isOn  bool                   // the member is congested
+	lines [numQueues][]ticket[R] // for each queue, the partitions that have records in it, in no order
+	ended int64                  // how many turns have ended
+	// rotatedAt begins the second for which partitions without a backlog may go ahead of the rotation: see rotate. It is
+	// set when a call in rotation is chosen, as all fresh ones are without congestion, and again when that call returns.
+	// These calls also set it when they return: a slow one that has failed, an unexpectedly slow one, the first that
+	// measures a partition's speed, and a mixed one that has served a backlog.
+	rotatedAt time.Time
 	slow      slowCalls
 }
 
@@ -226,6 +230,8 @@ func (t *turns[R]) rotate(first *Record[R], now time.Time, firstOf runnable[R]) 
 }
 
 // charge counts the time of a call toward the turns of its partitions. The call's result must have been applied.
+// callDone never passes a canceled call, and the call cannot have been committed yet. So callFinished, here and in
+// chargeTo, means that the call was undone.
 func (t *turns[R]) charge(c *Call[R], now time.Time, partitions []*partition[R]) {
 	wasUndone := c.state == callFinished
 	t.slow.note(now, now.Sub(c.Began), c.isShort, wasUndone)

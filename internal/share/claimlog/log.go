@@ -37,11 +37,10 @@ type Log struct {
 	topic string
 	group string
 
-	keepsGaps bool                             // see KeepGaps
+	keepsGaps bool                             // this member's checkpoints raise no floor over a gap; see KeepGaps
 	observe   func(*View, *kgo.Record, Record) // called with each entry that was applied; see Inspect
 
 	reading chan struct{} // a semaphore that is held while reading the topic; see lockReading
-	overdue overdue
 
 	// noStartSince is since when the brokers have reported no start offset for a partition that had one, or
 	// zero. It survives a canceled CheckProgress. See startTimeout.
@@ -53,16 +52,23 @@ type Log struct {
 	close        context.CancelFunc
 	spread       float64 // jitter factor for this member's checkpoints, between 1 and 2
 
-	mu          sync.Mutex // guards what follows
-	id          [16]byte   // the ID of the log's topic
-	view        *View      // nil until Open has succeeded
-	fetches     int        // number of fetches started
-	lastAtEnd   int        // the number of the latest fetch that reached the end of the log
-	growth      growth
-	committed   *ownClaim       // the member's last committed claim
-	disruptions uint64          // the client's count of disruptions when applyOwn last checked it
-	topics      map[string]bool // the group's input topics that have passed CheckProgress
-	writer      *kgo.Client     // produces checkpoints; nil before the first
+	mu        sync.Mutex // guards what follows
+	id        [16]byte   // the ID of the log's topic
+	view      *View      // nil until Open has succeeded
+	fetches   int        // number of fetches started
+	lastAtEnd int        // the number of the latest fetch that reached the end of the log
+	growth    growth     // what was appended since the last checkpoint; determines when to trim
+	overdue   overdue    // how long the oldest open claim has waited for its marker, which may be lost
+
+	// committed locates the last claim of the member's last committed transaction, or is nil. If the next claim is two
+	// offsets later, applyOwn infers the commit marker between them, and saves a Fetch.
+	committed *ownClaim
+	// disruptions is the client's count of disruptions when applyOwn last read it. If the count has changed, that marker
+	// may be lost, so applyOwn infers nothing.
+	disruptions uint64
+
+	topics map[string]bool // the group's input topics that have passed CheckProgress
+	writer *kgo.Client     // produces checkpoints; nil before the first
 
 	// generation is the group's highest generation in earlier views. Claims carry it while a new view has
 	// yet to read that far.

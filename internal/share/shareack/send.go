@@ -54,9 +54,9 @@ func (r *Request) Send(ctx context.Context, t Txn) transport.Result {
 type sending struct {
 	t        Txn
 	r        *Request
-	left     []Ack     // not yet accepted
-	until    time.Time // deadline for finding new leaders
-	renewals int
+	left     []Ack            // not yet accepted
+	until    time.Time        // deadline for finding new leaders
+	renewals int              // how often STALE_MEMBER_EPOCH has made it look for a newer member epoch
 	all      transport.Result // Sent and NoResponse accumulate over all rounds
 }
 

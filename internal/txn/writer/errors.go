@@ -11,7 +11,9 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// TooLargeError is returned for a record that does not fit in a batch.
+// TooLargeError is returned for a record that does not fit in a batch. It is public as producer.TooLargeError, and
+// apidiff reports a change of its import path as incompatible. So it stays in internal/writer, where it was
+// released.
 type TooLargeError = released.TooLargeError
 
 const (

@@ -26,7 +26,7 @@ type freeList[T any] struct {
 	free     [classes][][]T
 	unneeded [classes]int // low-water mark of each class since the last sweep
 	elements int          // total capacity of the free slices
-	swept    time.Time
+	swept    time.Time    // when the last sweep ran
 }
 
 const sweepInterval = 5 * time.Second

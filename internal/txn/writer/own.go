@@ -101,7 +101,7 @@ func (tx *transaction) reportDropped(topic string) {
 type ownCall struct {
 	p       *partition
 	topicID [16]byte
-	seq     int32
+	seq     int32 // the partition's next sequence number
 	err     error
 }
 

@@ -21,19 +21,19 @@ type request struct {
 	sink       *sink
 	batches    []*batch  // sorted by topic
 	one        [1]*batch // initial backing array of batches
-	topics     int
-	size       int // upper bound, excluding the transactional ID and the fields before the topics
-	since      time.Time
-	timeout    int32 // ms
+	topics     int       // how many topics the batches belong to
+	size       int       // upper bound, excluding the transactional ID and the fields before the topics
+	since      time.Time // when the request was created
+	timeout    int32     // ms
 	maxVersion int16
 	version    int16
 
-	contents atomic.Uint32
+	contents atomic.Uint32 // whether the batches are written or withheld; contentsOpen until that is decided
 
 	// Set under Writer.mu when the request completes.
 	done       bool
 	resp       *kmsg.ProduceResponse
-	maybeSent  bool
+	maybeSent  bool // the batches may have reached the broker
 	err        error
 	retry      transport.Retry                // describes the retried batches; Attempt is 0 if there are none
 	backingOff map[time.Duration][]*partition // the partitions that back off after this request, by their pause

@@ -19,7 +19,7 @@ type topic struct {
 	name     string
 	order    int               // the topic's index in Writer.topics; requests sort their batches by it
 	maxBytes int               // the size limit of a batch
-	explain  func(error) error // see SourceOptions
+	explain  func(error) error // adds context to a rejection; from SourceOptions.Explain, or nil
 
 	metadata   *transport.Topic // nil while it is unknown
 	writable   []int            // partitions with a leader; empty if all have one, or none
@@ -30,13 +30,18 @@ type topic struct {
 	waitingTx *transaction // their transaction; nil if none are waiting
 	waitErr   error        // the error of the last lookup
 
-	// See siftWaiting.
-	hasLackedPartition bool // a record's partition was still missing after all retries
-	rejectsMissing     bool // a record does not wait for its partition
+	// siftWaiting sets these, in a writer that skips rejected records instead of failing their transaction.
+
+	// hasLackedPartition is set for good once a record's partition was still missing after all UnknownTopicRetries.
+	// Later records for a missing partition are rejected after one metadata refresh.
+	hasLackedPartition bool
+	// rejectsMissing is set only while siftWaiting places the waiting records, so that a record whose partition is
+	// missing is rejected instead of waiting again.
+	rejectsMissing bool
 
 	// Partitions that wait for newer metadata: see partition.awaitMetadata.
 	leaderless []*partition
-	refreshing bool
+	refreshing bool // refreshLeaders has been started, and has yet to take them
 }
 
 // waitingRecord is a record that waits for metadata, with a copy of its content.

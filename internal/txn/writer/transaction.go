@@ -43,7 +43,7 @@ type transaction struct {
 	mayArrive    bool               // a broker may have, or still receive, a batch that has failed
 	waitLog      *transport.WaitLog // nil unless a long wait is being logged
 	news         newPartitions
-	expected     string          // see Writer.Expect
+	expected     string          // the topic whose partition 0 is registered with the others, if any; see Writer.Expect
 	lastContext  context.Context // the context of the last Produce that was accepted; nil if there is none
 }
 

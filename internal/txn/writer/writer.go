@@ -100,7 +100,7 @@ type Writer struct {
 	log             kgo.Logger
 	backoffFn       func(int) time.Duration
 	maxBatch        int // the largest batch that fits in a request of the user's client
-	maxRequest      int
+	maxRequest      int // the size in bytes up to which batches are added to a request
 	clock           clock
 	isPooled        bool // the session is a pool's, so a record may come from a Do that has returned
 
@@ -108,10 +108,10 @@ type Writer struct {
 
 	mu         sync.Mutex // guards what follows
 	opts       Options
-	configured bool
+	configured bool         // opts is set, and later options must not differ
 	tx         *transaction // the current transaction, or nil
 	sieve      *sieve       // nil unless Sift is in effect
-	expected   string       // see Expect
+	expected   string       // the topic that Expect has announced for the next transaction, if any
 	topics     []*topic
 	topicIndex map[string]*topic // nil while there is only one
 	sinks      []*sink
@@ -140,12 +140,12 @@ type Writer struct {
 
 	unfinishedBatches []*batch // waiting to be compressed or checksummed
 	finishers         int      // goroutines running finishBatches
-	unowned, suspects ownQueue // see queueOwn
+	unowned, suspects ownQueue // partitions waiting for Txn.Own; suspects has those where a marker may be lost
 	toGather          int      // how many more records end the wait of Gather; 0 if nothing is being gathered
 
-	deadlineTimer    *time.Timer // for checkDeadlines
+	deadlineTimer    *time.Timer // runs checkDeadlines
 	deadlineTimerSet bool
-	lingerTimerSet   bool // for lingerOver
+	lingerTimerSet   bool // a timer will run lingerOver
 }
 
 // For returns the writer of a session, the same for all callers. The first call

@@ -16,8 +16,9 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
-// handlePollFailures reports the failures that do not fail a poll, which are jumps and notices. Of the others, it
-// returns a permanent error if there is one, or else the first.
+// handlePollFailures reports the failures that do not fail a poll: jumps, in which the log has forced a partition to
+// another offset, and notices (see noticeError). Of the others, it returns a permanent error if there is one, or
+// else the first.
 func (ms *membership) handlePollFailures(ctx context.Context, failures []scheduler.Failure) (err error) {
 	for _, f := range failures {
 		if errors.Is(f.Err, kerr.UnknownTopicID) {
@@ -51,7 +52,8 @@ func (ms *membership) needsNoReport(ctx context.Context, err error) bool {
 	return isAbandoned && errors.Is(err, kgo.ErrClientClosed)
 }
 
-// noticeError marks an error for which [transport.IsPollNotice] is true.
+// noticeError marks a notice: an error in a poll that only says that kgo is still retrying a request of its own,
+// such as a metadata refresh. A notice is reported, but does not fail the poll. See [transport.IsPollNotice].
 type noticeError struct{ error }
 
 func (e noticeError) Unwrap() error { return e.error }

@@ -20,9 +20,11 @@ var anyCheckpoint = strings.Repeat("0", changelog.Width)
 
 var errMovedOn = errors.New("another member has committed since, so this one restarts at the group's committed offsets")
 
-// ConfirmStart implements changelog.Config.ConfirmStart. It returns nil if the group still has the offset at which the
-// assignment began. This member commits nothing for a partition until that is restored, so any other offset is another
-// member's, and the membership is abandoned.
+// ConfirmStart implements changelog.Config.ConfirmStart. A restore calls it only after changelog.ErrMismatch, to
+// rule out that another member has taken over the partition and written the values that differ.
+//
+// It returns nil if the group still has the offset at which the assignment began. This member commits nothing for a
+// partition until that is restored, so any other offset is another member's, and the membership is abandoned.
 func (s *Source) ConfirmStart(ctx context.Context, id scheduler.PartitionID) error {
 	var ms *membership
 	var began storedOffset
