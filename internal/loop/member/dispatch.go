@@ -49,6 +49,7 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 	case scheduler.ReleaseUnpolled:
 		m.locks.ReleaseUnpolled()
 	case scheduler.Surrender[R]:
+		// This releases the records of a stuck call. Unlike Release, it is not an operation, so no Done event follows.
 		m.work.Go(func() { m.surrender(a.Records) })
 	case scheduler.Peek[R]:
 		m.work.Go(func() { m.post(m.locks.Peek(m.cfg.Contexts.Run, a.Behind)) })
@@ -73,7 +74,8 @@ func (m *Member[R]) tellApplication(a scheduler.Action) {
 	}
 }
 
-// drainLimit bounds the wait for a share group's last fetch, which takes up to fetch.max.wait.ms.
+// drainLimit bounds the wait for a share group's fetch in flight, which takes up to fetch.max.wait.ms. It applies to a
+// Fetch with Drain, which collects the records that are already locked, at shutdown or before a deferred failure ends Run.
 const drainLimit = 2 * time.Second
 
 // startFetch has the fetch worker poll the source and post the result.
