@@ -49,6 +49,7 @@ func (rb *rebalance[R]) noteJoinedGroup() { rb.hasLeftGroup = false }
 
 // revoke begins the drain for a rebalance, or allows the rebalance immediately if there is nothing to drain.
 func (s *Scheduler[R]) revoke(e Revoking) {
+	// A consumer group expels a stuck call only if the call has overlapped a rebalance: see expelStuckCalls.
 	for _, c := range s.calls.running {
 		c.sawRebalance = true
 	}
