@@ -68,7 +68,8 @@ type Loop struct {
 	RetryFor, HandlerTimeout time.Duration
 	// IsInOrder is set if a partition's records are handled in the order of their offsets.
 	IsInOrder bool
-	// TimeLimit is how long a call should take new records.
+	// TimeLimit is how long a call may keep starting records. It should then leave the rest with [Call.Leave], so that
+	// it neither delays a commit nor times out. It is the lesser of scheduler.SlowCall and a quarter of HandlerTimeout.
 	TimeLimit time.Duration
 	// Go starts task, unless this Run has already started one with the same key. Run cancels its context
 	// and waits for it before it returns. If task fails, Run ends with its error.
