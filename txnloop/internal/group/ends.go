@@ -19,7 +19,8 @@ type endsListing struct {
 const (
 	// listInterval is the least time between the starts of two listings.
 	listInterval = time.Second
-	// listPatience is how long a poll waits for a listing. No partition of a broker is fetched meanwhile.
+	// listPatience is how long a poll waits for a listing. It is short because the poll takes no records meanwhile, and
+	// kgo does not fetch from a broker again until its last response is taken. A later poll returns a slow listing's result.
 	listPatience = 100 * time.Millisecond
 )
 

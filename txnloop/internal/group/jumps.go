@@ -56,7 +56,8 @@ func (a *assignment) jumpTo(to int64) scheduler.Failure {
 }
 
 // skip is a jump over deleted records that no record has followed. Unless the scheduler learns of it, the
-// group keeps their gaps, and each new owner reports them again.
+// group keeps their gaps, and each new owner reports them again. A skip is found when an assignment begins below the
+// log's start, or later by a health check.
 type skip struct {
 	a *assignment
 	// next is the assignment's position after the jump. The skip is obsolete once that position changes.
