@@ -45,7 +45,8 @@ func (p *pace) shrink(done int) int {
 
 func (p *pace) noteTimeout() { p.lastTimeout.Store(new(time.Now())) }
 
-// hasTimedOut reports whether a call has timed out so recently that its retry may be yet to come.
+// hasTimedOut reports whether a call or a statement has timed out so recently that its retry may be yet to come. Even a
+// transaction's first record then gets a lock timeout, which tells a locked row from a record that hangs (rule 11).
 func (p *pace) hasTimedOut() bool {
 	at := p.lastTimeout.Load()
 	return at != nil && time.Since(*at) < 10*time.Minute

@@ -8,7 +8,9 @@ import (
 )
 
 // checkTable inserts a made-up mark twice, and rolls back. Rule 1 in call.go needs the row counts to be 1 and 0, which
-// partitioning the table can change.
+// partitioning the table can change. It runs for each assignment of p, or for each Run in a share group.
+//
+// offset is that of a real record, so the mark goes where real marks will. Its hash is random, so it equals none of them.
 func (b *Box) checkTable(ctx context.Context, begin beginFunc, p partition, offset int64) error {
 	if b.table.Dialect == sqltext.SQLite {
 		return nil
@@ -16,7 +18,7 @@ func (b *Box) checkTable(ctx context.Context, begin beginFunc, p partition, offs
 	m := []mark{{p.topic, p.index, offset, rand.Int64()}}
 	return b.inOwnTx(ctx, begin, p, func(ctx context.Context, tx ownTx) error {
 		for _, want := range []int64{1, 0} {
-			n, err := b.insert(ctx, tx.Tx, m, 0)
+			n, err := b.insert(ctx, tx.Tx, m, 0) // 0 leaves the idle timeout as it is
 			switch {
 			case sqltext.IsReadOnly(err):
 				disconnect(ctx, tx.Tx, b.table.Dialect)
