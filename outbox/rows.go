@@ -113,7 +113,10 @@ func (s *store) headsOf(ctx context.Context, at progress, ids []int64) ([]head, 
 	return s.selectHeads(ctx, at, s.among(ids), len(ids))
 }
 
-// hasRow reports whether there is a row in a gap. In a joined one, rows that wait do not count.
+// hasRow reports whether there is a row in a gap, a range of IDs at which a row may yet commit.
+//
+// A joined gap spans several gaps and the rows between them, which wait behind a failed key or for a skipped topic.
+// Such rows do not count, or every check would take them for new ones.
 func (s *store) hasRow(ctx context.Context, g gap, skippedTopics []string, hasFailedKeys bool) (bool, error) {
 	condition := s.inRange(g.idRange)
 	if g.isJoined && hasFailedKeys {
