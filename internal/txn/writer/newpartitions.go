@@ -43,7 +43,10 @@ type newPartitions struct {
 	queuedHolds int // calls of HoldNewPartitions that wait for their turn
 	holds       int // calls of HoldNewPartitions that have their turn
 
-	old        int           // how many leading partitions recentPartitions omits
+	// old counts the leading entries of transaction.partitions that can no longer be registered. recentPartitions
+	// advances it and omits them, so that a large transaction does not scan them for every request.
+	old int
+
 	unverified int           // registered partitions without an accepted batch
 	headStart  time.Duration // how long stepVerifying lasts after a request
 }
