@@ -88,7 +88,8 @@ func (p *lanePool) shrink() {
 	}
 }
 
-// mustStayOpen reports whether lane i is in use, or was used recently and is still wanted.
+// mustStayOpen reports whether lane i is in use, or was used recently and is still wanted. A lane with an abandoned
+// request counts as in use until keepUntil, so that the sender's next request cannot overtake it on another connection.
 func (p *lanePool) mustStayOpen(i int, now time.Time) bool {
 	lane := &p.lanes[i]
 	if lane.inFlight > 0 || now.Before(lane.keepUntil) {

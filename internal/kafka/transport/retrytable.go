@@ -22,8 +22,8 @@ func Classify(key, code int16) Class { return rowFor(key, code).Class }
 // MaybeApplied reports whether a request may have been applied despite the error code.
 func MaybeApplied(key, code int16) bool { return rowFor(key, code).MaybeApplied }
 
-// ClassifyPersistent returns the class of an error that persists across retries. It is the
-// same as for codes that the table does not list.
+// ClassifyPersistent returns the class of an UNKNOWN_SERVER_ERROR that has lasted so long that [Lane.Do] stops retrying.
+// It is the same as for codes that the table does not list. Other retriable codes have no such limit.
 func ClassifyPersistent(key int16) Class {
 	if t := index[key]; t != nil {
 		return t[len(t)-1].Class
