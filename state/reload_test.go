@@ -127,6 +127,36 @@ func TestViewThatMayHaveMissedATombstoneLoadsAgain(t *testing.T) {
 	}, shortTombstones...)
 }
 
+// Rule 5. A broker that has just restarted may not know the topic yet.
+func TestFailedLookupOfTheRetentionDoesNotPreventAReload(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1")
+		v := k.loadedView()
+		k.Net.DownAll()
+		pass(time.Minute)
+		failed := k.Net.Inject(faultnet.Fault{
+			Key: int16(kmsg.DescribeConfigs), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.UnknownTopicOrPartition.Code,
+		})
+		k.Net.UpAll()
+		require.NoError(k, v.Sync(k.Ctx()))
+		require.Equal(k, 1, failed.Hits())
+		require.Contains(k, k.log.String(), "delete.retention.ms")
+	}, shortTombstones...)
+}
+
+func TestViewThatMayNotReadTheRetentionAssumesTheDefault(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.hideConfigs()
+		k.write(0, "a=1")
+		v := k.loadedView()
+		k.Net.DownAll()
+		pass(time.Minute)
+		k.Net.UpAll()
+		require.NoError(k, v.Sync(k.Ctx()))
+		require.NotContains(k, k.log.String(), "loads its topic again")
+	}, shortTombstones...)
+}
+
 func TestHealthyViewLoadsOnceAndSendsLittle(t *testing.T) {
 	for retention, goals := range map[string]int{"0": 300, "86400000": 30, "9223372036854775807": 30} {
 		t.Run(retention, func(t *testing.T) {

@@ -5,6 +5,7 @@ import (
 	"math"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
@@ -56,7 +57,8 @@ func (c *tombstoneClock) learnRetention(ctx context.Context, tc *transport.Clien
 	}
 	const key = "delete.retention.ms"
 	settings, err := query.DescribeConfigs(ctx, tc, transport.AnyNode(), kmsg.ConfigResourceTypeTopic, topic, key)
-	if settings == nil { // no broker has responded; a missing ACL leaves the settings empty instead
+	hasResponse := settings != nil
+	if !hasResponse || kerr.IsRetriable(err) { // only a lasting rejection, such as a missing ACL, justifies the default
 		return err
 	}
 	c.retention = defaultRetention
