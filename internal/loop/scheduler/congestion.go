@@ -15,8 +15,7 @@ type congestion struct {
 	idleChecks  int       // how many checks in a row have found at least half of the concurrent calls idle
 	hasAdvised  bool      // the application has got [GapsLimitSpeed]
 
-	committedBytes  int64 // how much input was committed in the current interval
-	committedBefore int64 // a copy of committedBytes from the end of the last interval: see isFast
+	committedBytes int64 // how much input was committed in the current interval
 }
 
 // congestedAfter is how long records may wait, here or in the source.
@@ -45,7 +44,6 @@ func (c *congestion) beginInterval(clock *clock, isIdle bool) {
 
 // endInterval counts a check. areCallsIdle means that at least half of the concurrent calls are idle.
 func (c *congestion) endInterval(areCallsIdle bool) {
-	c.committedBefore = c.committedBytes
 	if areCallsIdle {
 		c.idleChecks++
 	} else {
@@ -74,10 +72,10 @@ func (c *congestion) isTurnoverLate(maxBytes int64) bool {
 	return c.staleChecks >= 1
 }
 
-// isFast reports whether the member commits a quarter of MaxBytes in a second. It runs only during a check, after
-// endInterval, so committedBytes and committedBefore both hold the bytes of the interval that has just ended.
+// isFast reports whether the member commits a quarter of MaxBytes in a second. It runs only during a check, when
+// committedBytes covers a whole interval.
 func (c *congestion) isFast(maxBytes int64) bool {
-	bytesPerSecond := max(c.committedBytes, c.committedBefore) * int64(time.Second/congestedAfter)
+	bytesPerSecond := c.committedBytes * int64(time.Second/congestedAfter)
 	return bytesPerSecond >= maxBytes/4
 }
 
