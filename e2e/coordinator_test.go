@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"golang.org/x/sync/errgroup"
 
@@ -42,6 +43,7 @@ func TestCommitWhileCoordinatorsMove(t *testing.T) {
 				default:
 				}
 				if err := s.Begin(k.Ctx()); err != nil {
+					t.Errorf("session %d transaction %d: %v", i, n, err)
 					return err
 				}
 				for part := range int32(3) {
@@ -61,10 +63,14 @@ func TestCommitWhileCoordinatorsMove(t *testing.T) {
 		})
 	}
 	for m := range moves {
+		s := sessions[m%2]
 		before := commits[m%2].Load()
-		require.NoError(t, k.Kafka.MoveCoordinator(k.Ctx(), sessions[m%2].TransactionalID(), m/2%3+1))
-		require.Eventually(t, func() bool { return commits[m%2].Load() >= before+2 }, quiet, time.Millisecond,
-			"session %d commits after move %d", m%2, m)
+		require.NoError(t, k.Kafka.MoveCoordinator(k.Ctx(), s.TransactionalID(), m/2%3+1))
+		hasCommitted := func() bool { return commits[m%2].Load() >= before+2 }
+		if !assert.Eventually(t, hasCommitted, quiet, time.Millisecond, "session %d commits after move %d", m%2, m) {
+			t.Logf("the session is %v, with the error %v", s.State(), s.Err())
+			t.Fatalf("its coordinator has %+v", k.describe(s.TransactionalID()))
+		}
 	}
 	require.NoError(t, stop())
 
