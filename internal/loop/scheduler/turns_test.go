@@ -58,6 +58,25 @@ func TestFastMemberStopsRationingAfterOneSlowCall(t *testing.T) {
 	assert.Less(t, congested, 25, "of 40 seconds")
 }
 
+// The records of each response take 0.8 s. Whether that is fast depends on the size of the buffer.
+func TestOnlyASlowMemberIsCongestedByResponsesThatLastUnderASecond(t *testing.T) {
+	getsCongested := func(bufferedRecords int64) (wasCongested bool) {
+		s := newConcurrentService()
+		s.cfg.MaxBytes = bufferedRecords * jobSize
+		s.setConcurrency(1)
+		for _, b := range s.addBacklogs(2, backloggedTenant, 30_000) {
+			b.timeOf = func(int64) time.Duration { return 200 * time.Microsecond }
+		}
+		for at := range 40 {
+			s.clock.after(time.Duration(at)*250*time.Millisecond, func() { wasCongested = wasCongested || s.sched.IsCongested() })
+		}
+		s.run()
+		return wasCongested
+	}
+	assert.False(t, getsCongested(8000))
+	assert.True(t, getsCongested(64_000))
+}
+
 // No partition has had a call, and the healthy one soon has the most records.
 func TestPartitionWhoseRecordsTrickleInGoesBeforeBursts(t *testing.T) {
 	s := newConcurrentService()

@@ -18,7 +18,7 @@ func init() {
 		burstsTest          = "TestBurstsOnManyPartitionsTakeBoundedMemory"
 		freedTest           = "TestDroppedArrivalsFreeTheirMemory"
 		slowTopicTest       = "TestTopicThatTurnsSlowDelaysNoOtherTopic"
-		fastTest            = "TestFastMemberStopsRationingAfterOneSlowCall"
+		fastTest            = "TestOnlyASlowMemberIsCongestedByResponsesThatLastUnderASecond"
 	)
 	register(
 		// When a member is congested: congestion.go.
