@@ -34,7 +34,9 @@ const (
 )
 
 // Each seed draws an order of the events in a service's life. The operator uses the real command, and does
-// what the errors and the reference say.
+// what the errors and the reference say. So the operator avoids the two mistakes that "Sending stranded letters again"
+// in docs/reference/command-dlq.md names: --reassign while another service has pending letters, and --reassign
+// without --from after a predecessor that has left no letters.
 func TestEveryOrderOfReplaysHasEachEffectOnce(t *testing.T) {
 	t.Parallel()
 	ktxn := buildCommand(t)
