@@ -102,6 +102,36 @@ func TestSinkGetsPastAThousandBadRecordsInARow(t *testing.T) {
 	})
 }
 
+// The newest records in the window are all bad, and only the discard of record 3 lets good ones in.
+func TestSinkWithAPrimaryKeyGetsPastARunAcrossTheEndOfTheWindow(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		isInRun := between(120, 210)
+		db := &bulkStore{isPoison: func(n int) bool { return n == 3 || isInRun(n) }}
+		s.start(db.insert)
+		for range 30 {
+			s.produce(20)
+			time.Sleep(time.Second) // the bubble's clock
+		}
+		s.requireAfter(20*time.Minute, 509, 91)
+		s.stop()
+	})
+}
+
+// The records of a shard that is down look like bad ones, which TestSinkGetsPastAThousandBadRecordsInARow needs discarded.
+func TestOutageOfOneShardForMinutesLosesNothing(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		var isRepaired atomic.Bool
+		db := &bulkStore{isPoison: func(n int) bool { return n%5 == 0 && !isRepaired.Load() }}
+		s.produceInBatches(400)
+		s.start(db.insert)
+		time.Sleep(3 * time.Minute) // the bubble's clock
+		require.Empty(s, s.log.records)
+		isRepaired.Store(true)
+		s.requireAfter(time.Minute, 400, 0)
+		s.stop()
+	})
+}
+
 func TestSinkNamesRecordErrorsIfTheWindowHasOnlyBadRecords(t *testing.T) {
 	withSmallWindow(t, func(s *tolerant) {
 		db := &bulkStore{isPoison: between(0, 200)}
@@ -116,10 +146,11 @@ func TestSinkNamesRecordErrorsIfTheWindowHasOnlyBadRecords(t *testing.T) {
 
 func TestIdempotentSinkGetsPastABadRecordIfItsSparesAreBadToo(t *testing.T) {
 	withSmallWindow(t, func(s *tolerant) {
-		db := &bulkStore{isPoison: func(n int) bool { return n == 0 || n >= 180 && n < 200 }}
+		isOldestSpare, isNewestSpare := between(50, 60), between(190, 200)
+		db := &bulkStore{isPoison: func(n int) bool { return n == 0 || isOldestSpare(n) || isNewestSpare(n) }}
 		s.produceInBatches(400)
 		s.start(db.write)
-		s.requireAfter(10*time.Minute, 379, 21)
+		s.requireAfter(20*time.Minute, 379, 21)
 		s.stop()
 	})
 }

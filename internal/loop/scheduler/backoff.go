@@ -102,8 +102,8 @@ func (s *Scheduler[R]) brakeSearch(recs []*Record[R], g *retry[R], id queueID, c
 		return delay
 	}
 	p := recs[0].partition
-	s.pace(p, &s.brakes.backoff)
-	s.pace(p, &p.brakes.backoff)
+	s.pace(p, &s.brakes.backoff, s.cfg.RetryFor)
+	s.pace(p, &p.brakes.backoff, s.cfg.RetryFor)
 	return p.brakes.backoff.until.Sub(s.clock.now)
 }
 
@@ -115,23 +115,22 @@ func (s *Scheduler[R]) easeBrakes(p *partition[R], g *retry[R], hadClock bool) {
 		return
 	}
 	hasJustStarted := !hadClock
-	isRunning := !g.retriable && !s.evidence.isOutagePossible() && !g.history.hasFailedFor(s.cfg.RetryFor)
-	if !hasJustStarted && !isRunning {
+	if !hasJustStarted && !s.isClockRunning(g) {
 		return
 	}
 	s.brakes.delayedBackoff.reset()
 	if hasJustStarted || p.failing-p.postponed <= fewRecords {
 		p.brakes.delayedBackoff.reset()
 	} else {
-		s.pace(p, &p.brakes.delayedBackoff)
+		s.pace(p, &p.brakes.delayedBackoff, s.cfg.timeInLine(s.cfg.RetryFor))
 	}
 }
 
-// pace shortens a backoff, so that each of a partition's failing records gets the attempts within RetryFor that
-// [lineWait] requires.
-func (s *Scheduler[R]) pace(p *partition[R], t *throttle) {
+// pace shortens a backoff, so that each of a partition's failing records gets the attempts that [lineWait] requires
+// within the given time.
+func (s *Scheduler[R]) pace(p *partition[R], t *throttle, within time.Duration) {
 	attempts := minTriesInLine * max(1, p.failing-p.postponed)
-	t.endBy(s.clock.now.Add(s.cfg.RetryFor / time.Duration(attempts)))
+	t.endBy(s.clock.now.Add(within / time.Duration(attempts)))
 }
 
 // isBraked reports whether the member's brakes or p's own hold one of p's queues.

@@ -1,5 +1,7 @@
 package scheduler
 
+import "time"
+
 // retryEarly ends the backoffs of the records that may be poison. It follows the success of a record that had failed
 // many times, which suggests that a partial outage has ended.
 //
@@ -13,13 +15,35 @@ func (s *Scheduler[R]) retryEarly() {
 	}
 	s.retries.noteEarlyRetry(s.clock.now)
 	for _, g := range s.retries.all {
-		isInBackoff := g.live > 0 && g.history.hasFailedAlone() && g.due.After(s.clock.now)
-		if !isInBackoff || g.hasRetryAfter(s.clock.now) || !g.isSearched() {
-			continue
+		if s.mayRetryEarly(g) && g.due.After(s.clock.now) {
+			s.setDue(g, s.clock.now)
 		}
-		r := g.records[0] // a record that has failed alone has a retry of its own
-		s.unlist(r)       // due orders its queue
-		g.due = s.clock.now
-		s.list(r)
 	}
+}
+
+// retryOldestFirst puts the oldest of p's records that may be poison first in line. It follows the success of a spare.
+//
+// Suppose that a poison record holds the broker's window, which ends in a run of 700 more. Only the discard of that
+// oldest record lets good records in. If it waited behind the others, they would use up all spares before its turn.
+func (s *Scheduler[R]) retryOldestFirst(p *partition[R]) {
+	for r := p.head; r != nil; r = r.next {
+		if r.retry != nil && s.mayRetryEarly(r.retry) {
+			s.setDue(r.retry, r.retry.since)
+			return
+		}
+	}
+}
+
+// mayRetryEarly reports whether g is the retry of a single record that may be poison, and has not asked for its delay.
+func (s *Scheduler[R]) mayRetryEarly(g *retry[R]) bool {
+	isOfOneRecord := g.live > 0 && g.history.hasFailedAlone()
+	return isOfOneRecord && g.isSearched() && !g.hasRetryAfter(s.clock.now)
+}
+
+// setDue changes when the retry of a single record is due, and with that the record's place in its queue.
+func (s *Scheduler[R]) setDue(g *retry[R], due time.Time) {
+	r := g.records[0]
+	s.unlist(r)
+	g.due = due
+	s.list(r)
 }

@@ -76,11 +76,17 @@ type history struct {
 // hasFailedAlone reports whether the retry is that of one record, which has failed without others or as the culprit.
 func (h *history) hasFailedAlone() bool { return h.firstAlone != 0 }
 
-// hasFailedFor reports whether the record's clock has reached d, with enough failures on the way.
-func (h *history) hasFailedFor(d time.Duration) bool {
+// hasFailedFor reports whether the clock in a record's history has reached d, with enough failures on the way.
+func (s *Scheduler[R]) hasFailedFor(h *history, d time.Duration) bool {
 	byOwnTime := h.tries >= minTries && h.clock >= d
-	byTimeInLine := h.tries >= minTriesInLine && h.clockWithLine >= d
+	byTimeInLine := h.tries >= minTriesInLine && h.clockWithLine >= s.cfg.timeInLine(d)
 	return byOwnTime || byTimeInLine
+}
+
+// isClockRunning reports whether the clock of a retry's record is counting, and has not reached RetryFor yet.
+func (s *Scheduler[R]) isClockRunning(g *retry[R]) bool {
+	isCounting := g.history.clockStarted && !g.retriable && !s.evidence.isOutagePossible()
+	return isCounting && !s.hasFailedFor(&g.history, s.cfg.RetryFor)
 }
 
 func (h *history) inherit(clock time.Duration) { h.inherited = clock }
@@ -219,8 +225,8 @@ const (
 func (s *Scheduler[R]) missingEvidence(r *Record[R], h *history, previousFailure uint64, isHealthy bool) need {
 	isTooEarly := h.failedFor+h.inherited < s.cfg.RetryFor
 	_, hasToken := s.evidence.tokens.firstAfter(h.tokensBefore)
-	hasOwnTime := h.hasFailedFor(s.cfg.RetryFor)
-	hasInheritedTime := h.tries >= minInheritedTries && h.hasFailedFor(s.cfg.RetryFor-h.inherited)
+	hasOwnTime := s.hasFailedFor(h, s.cfg.RetryFor)
+	hasInheritedTime := h.tries >= minInheritedTries && s.hasFailedFor(h, s.cfg.RetryFor-h.inherited)
 	hasRecentSuccess := s.evidence.lastSuccess >= previousFailure
 	hasSuccessSinceAlone := s.evidence.lastSuccess > h.firstAlone
 	switch {

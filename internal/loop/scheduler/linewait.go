@@ -1,6 +1,9 @@
 package scheduler
 
-import "time"
+import (
+	"math"
+	"time"
+)
 
 // lineWait is how long a failing record was ready for its retry, or in its own backoff.
 //
@@ -20,6 +23,20 @@ type lineWait struct {
 
 // minTriesInLine is how often a record must have failed alone before its waits in line count.
 const minTriesInLine = 8
+
+// sinkPatience is how many times RetryFor a sink's record must have failed if its waits in line are counted.
+//
+// Suppose that one shard of a database is down for two minutes. Its records look like so many poison records. A loop's
+// dead letters can be replayed, but a sink searches only if it has no dead-letter topic, so what it discards is lost.
+const sinkPatience = 5
+
+// timeInLine returns how long a record must have failed, including its waits in line, to count as failing for d.
+func (c *Config[R]) timeInLine(d time.Duration) time.Duration {
+	if !c.CannotUndoCalls {
+		return d
+	}
+	return min(d, math.MaxInt64/sinkPatience) * sinkPatience
+}
 
 func (w *lineWait) enter(active time.Duration) { w.enteredAt = active }
 func (w *lineWait) leave(active time.Duration) { w.total += active - w.enteredAt }

@@ -157,6 +157,9 @@ func (s *Scheduler[R]) succeeded(c *Call[R]) {
 	if recoveredLate {
 		s.retryEarly()
 	}
+	if c.hasSpare {
+		s.retryOldestFirst(c.records[0].partition)
+	}
 	areManyFailing := s.retries.failing-s.retries.postponed > fewRecords
 	if recovered && areManyFailing && s.cfg.isSerial() {
 		s.endSearches()

@@ -9,7 +9,7 @@ import (
 //
 // Suppose that one record fails. The broker's window fills within seconds, and when RetryFor has passed, no record is left
 // that could succeed. A loop then repeats the call of a good record. A sink cannot undo a call: the repeated one would
-// write a duplicate, or fail on a primary key. So while a search goes on, a sink holds back its newest records, and runs
+// write a duplicate, or fail on a primary key. So while a search goes on, a sink holds back a few records, and runs
 // one of them whenever a failing record needs a success. That call is an ordinary one, and is committed.
 //
 // A spare that fails stays a spare. If it were retried with the others, the end of an outage would use up all spares at
@@ -65,14 +65,26 @@ func (sp *spares[R]) take(r, failing *Record[R]) {
 	r.isSpare = false
 }
 
-// noteFailure records the failure of r, which must be one of the spares again. It reports whether all spares have failed.
-func (sp *spares[R]) noteFailure(r *Record[R]) (haveAllFailed bool) {
+// noteFailure records the failure of r, which must be one of the spares again. It reports whether the sink turns to
+// [repeats], which it does once all spares have failed.
+//
+// Only the failure of a newer spare counts for that. The older ones are close to a failing record, and may belong to its
+// run. If an outage ended while they were tried, the sink would write a record twice although it has good spares.
+func (sp *spares[R]) noteFailure(r *Record[R]) (isRepeatNext bool) {
 	sp.lastFailed = r
-	haveAllFailed = sp.best().failedProbes > 0
-	if haveAllFailed {
-		sp.isRepeatNext = true
+	haveAllFailed := sp.best().failedProbes > 0
+	sp.isRepeatNext = haveAllFailed && sp.isInNewerHalf(r)
+	return sp.isRepeatNext
+}
+
+func (sp *spares[R]) isInNewerHalf(r *Record[R]) bool {
+	older := 0
+	for _, other := range sp.records {
+		if other.seq < r.seq {
+			older++
+		}
 	}
-	return haveAllFailed
+	return older >= len(sp.records)/2
 }
 
 // takeLastFailed returns lastFailed, and clears it.
@@ -89,7 +101,7 @@ func (sp *spares[R]) takeRepeatNext() bool {
 	return isRepeatNext
 }
 
-// regulateSpares replaces the spares with newer records, and lets them all run when the search is over.
+// regulateSpares chooses the spares again when records have arrived, and lets them all run when the search is over.
 func (s *Scheduler[R]) regulateSpares() {
 	if !s.cfg.CannotUndoCalls {
 		return
@@ -100,7 +112,7 @@ func (s *Scheduler[R]) regulateSpares() {
 	}
 	if !s.spares.isValid && s.needsEvidence() {
 		s.spares.noteChosen()
-		s.setSpares(s.newestCandidates())
+		s.setSpares(s.chooseSpares())
 	}
 	if !s.needsEvidence() { // the choice above may have ended the search
 		s.setSpares(nil)
@@ -108,8 +120,9 @@ func (s *Scheduler[R]) regulateSpares() {
 	}
 }
 
-// newestCandidates returns the records that should be the spares now: the newest of the partitions with a failing record.
-func (s *Scheduler[R]) newestCandidates() (recs []*Record[R]) {
+// chooseSpares returns the records that should be the spares now. It takes the oldest and the newest candidates in the
+// partitions with a failing record, because neighbors could all belong to one run of poison records.
+func (s *Scheduler[R]) chooseSpares() (recs []*Record[R]) {
 	if len(s.deliveries.nearLimit) > 0 { // those run alone, and before all others
 		return s.spares.records
 	}
@@ -124,7 +137,10 @@ func (s *Scheduler[R]) newestCandidates() (recs []*Record[R]) {
 		}
 	}
 	slices.SortFunc(recs, func(a, b *Record[R]) int { return cmp.Compare(a.seq, b.seq) })
-	return slices.Clone(recs[max(0, len(recs)-maxSpares):])
+	if len(recs) <= maxSpares {
+		return recs
+	}
+	return slices.Concat(recs[:maxSpares/2], recs[len(recs)-maxSpares/2:])
 }
 
 func (s *Scheduler[R]) mayBeSpare(r *Record[R]) bool {
@@ -197,8 +213,8 @@ func (s *Scheduler[R]) spareFailed(r *Record[R], f Failure) {
 	s.evidence.noteProbeFailure(s.clock.nextSeq())
 	r.noteFailedProbe()
 	s.setSpares(append(slices.Clone(s.spares.records), r))
-	haveAllFailed := s.spares.noteFailure(r)
-	if haveAllFailed {
+	isRepeatNext := s.spares.noteFailure(r)
+	if isRepeatNext {
 		s.probes.requestAgain(s.spares.startedFor)
 	}
 	f.Records = 1

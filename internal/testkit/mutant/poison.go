@@ -9,11 +9,12 @@ func init() {
 
 		outageTest, runTest = "TestOutageAfterTheWindowHasFilledLosesNothing", "TestSinkGetsPastAThousandBadRecordsInARow"
 		quietTest           = "TestQuietSinkWithAPrimaryKeyHoldsBackAndDiscardsNoGoodRecord"
+		windowEndTest       = "TestSinkWithAPrimaryKeyGetsPastARunAcrossTheEndOfTheWindow"
 		tasksTest           = "TestTasksWithAPrimaryKeyDiscardOnlyBadRecordsAmongOutages"
 	)
 	register(
 		flowMutant("poison/wait-in-line-does-not-count", "TestClocksOfAShareGroupsBadRecordsRunSideBySide",
-			evidence, "h.clockWithLine >= d", "false").in(loop),
+			evidence, "h.clockWithLine >= s.cfg.timeInLine(d)", "false").in(loop),
 		flowMutant("poison/wait-in-line-replaces-attempts", "TestWaitBehindOtherRetriesDoesNotReplaceAttempts",
 			evidence, "h.tries >= minTriesInLine", "h.tries >= minTries").in(loop),
 		flowMutant("poison/parked-record-is-in-line", "TestTimeParkedDoesNotCountHoweverOftenARecordFails",
@@ -21,10 +22,11 @@ func init() {
 		flowMutant("poison/trusts-a-success-before-the-records-own-failure", "TestAnOutageRightAfterAPoisonRecordDeadLettersNoOtherOfItsBatch",
 			evidence, "s.evidence.lastSuccess > h.firstAlone", "true").in(loop),
 		flowMutant("poison/backoff-outlasts-a-recovery", "TestRecordsInALongBackoffDoNotMissABriefRecovery",
-			"earlyretry.go", "g.due = s.clock.now", "").in(sink),
+			"earlyretry.go", "s.setDue(g, s.clock.now)", "").in(sink),
 		flowMutant("poison/each-recovery-retries-all", "TestRecordsInALongBackoffDoNotMissABriefRecovery",
 			"earlyretry.go", "s.retries.noteEarlyRetry(s.clock.now)", "").in(sink),
-		flowMutant("poison/many-bad-records-get-one-retry-a-second", runTest, "backoff.go", "s.pace(p, &p.brakes.delayedBackoff)", "").in(sink),
+		flowMutant("poison/many-bad-records-get-one-retry-a-second", runTest,
+			"backoff.go", "s.pace(p, &p.brakes.delayedBackoff, s.cfg.timeInLine(s.cfg.RetryFor))", "").in(sink),
 		flowMutant("poison/sink-bisects-a-run-as-slowly-as-in-an-outage", runTest, "backoff.go", "!hasPoison ||", "!hasPoison || true ||").in(sink),
 		flowMutant("poison/sink-fetches-nothing-behind-a-run", runTest, "extrafetch.go", "s.extraFetch.begin(p)", "").in(sink),
 		flowMutant("poison/loop-fetches-nothing-behind-a-run", "TestShareLoopGetsPastAThousandBadRecordsInARow",
@@ -32,7 +34,14 @@ func init() {
 		flowMutant("poison/outage-spends-the-last-deliveries-of-the-window", "TestSinkInAnOutageLocksNoMoreRecordsNearTheDeliveryLimit",
 			"extrafetch.go", "!s.deliveries.sawEarly || ", "").in(sink),
 		flowMutant("poison/sink-keeps-no-spares", "TestSinkGetsPastABadRecordWithoutRepeatingAPut",
-			spares, "s.setSpares(s.newestCandidates())", "").in(sink),
+			spares, "s.setSpares(s.chooseSpares())", "").in(sink),
+		flowMutant("poison/all-spares-are-neighbors", windowEndTest,
+			spares, "recs[:maxSpares/2], recs[len(recs)-maxSpares/2:]", "recs[len(recs)-maxSpares:]").in(sink),
+		flowMutant("poison/newer-records-use-up-the-spares", windowEndTest, "search.go", "s.retryOldestFirst(c.records[0].partition)", "").in(sink),
+		flowMutant("poison/sink-is-no-more-patient-than-a-loop", "TestOutageOfOneShardForMinutesLosesNothing",
+			"linewait.go", "sinkPatience = 5", "sinkPatience = 1").in(sink),
+		flowMutant("poison/bad-older-spares-cause-a-repeat", "TestBadRecords$/^sink-append-run-outage",
+			spares, " && sp.isInNewerHalf(r)", "").in("txnloop/internal/scorecard"),
 		flowMutant("poison/quiet-sink-holds-records-back", quietTest, spares, "spareDistance = 50", "spareDistance = 1").in(sink),
 		flowMutant("poison/outage-of-a-spare-counts-against-a-record", outageTest, spares, "s.evidence.restartClocks()", "").in(sink),
 		flowMutant("poison/each-spare-restarts-the-clocks", outageTest, spares, "sp.lastFailed = nil", "").in(sink),
