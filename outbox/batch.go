@@ -113,7 +113,7 @@ func (s *sendingWorker) sendAndDelete(stop context.Context, rows []row, hasMore 
 	return nil
 }
 
-// delete deletes rows that were sent, and advances the state and s.at to next. After a timeout, it lowers deleteLimit.
+// delete deletes rows that were sent, and advances the state and s.at to next. After a failure, it lowers deleteLimit.
 func (s *sendingWorker) delete(ctx context.Context, rows []rowID, next progress) error {
 	err := s.step(ctx, opDelete, func(ctx context.Context) error { return s.store.deleteSent(ctx, rows, s.deleteLimit, s.at, next) })
 	switch {
@@ -122,6 +122,8 @@ func (s *sendingWorker) delete(ctx context.Context, rows []rowID, next progress)
 		s.progressAt = time.Now()
 	case errors.Is(err, errTimeout), sqltext.IsTimeout(err): // recovery must delete the same rows, and would roll back in the same way
 		s.deleteLimit = max(1, min(s.deleteLimit, len(rows))/4)
+	default: // the database may limit the size of a transaction, which only a grown batch exceeds
+		s.deleteLimit = min(s.deleteLimit, s.cfg.batchSize)
 	}
 	return err
 }

@@ -36,7 +36,7 @@ type worker struct {
 	surveyedAt progress
 	sizer      sizer
 	skipped    skippedTopics
-	// deleteLimit is the most rows that one statement deletes. A timeout lowers it.
+	// deleteLimit is the most rows that one statement deletes. A failed deletion lowers it.
 	deleteLimit int
 	// isTakeover is set from when the worker takes the lease until a session has committed its start record.
 	isTakeover bool

@@ -2,6 +2,7 @@ package relaytest_test
 
 import (
 	"slices"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -82,5 +83,16 @@ func TestBatchesDoNotGrowAgainAfterTheirQueryTimedOut(t *testing.T) {
 		timeout := p.sql.Inject(sqlfault.Fault{Match: sqlSelectRows, Skip: 2, Action: sqlfault.FailBefore, Err: &mysql.MySQLError{Number: 3024}})
 		require.Equal(s, usualBatch, slices.Max(p.sendBacklog(grownBacklog)))
 		require.Equal(s, 1, timeout.Hits())
+	})
+}
+
+// A database that limits the size of a transaction would reject the same statement forever.
+func TestGrownBatchWhoseDeletionFailsIsDeletedInParts(t *testing.T) {
+	inBubble(t, func(s *shop, p *process) {
+		var hasFailed atomic.Bool
+		p.sql.Inject(sqlfault.Fault{Match: sqlDelete, Skip: 2, Action: sqlfault.FailBefore, OnHit: func() { hasFailed.Store(true) }})
+		later := p.sql.Inject(sqlfault.Fault{Match: sqlDelete, If: hasFailed.Load, Times: sqlfault.Forever})
+		require.Contains(s, p.sendBacklog(grownBacklog), grownBatch)
+		require.Greater(s, later.Hits(), grownBatch/usualBatch, "the parts of the grown batch, and the last row")
 	})
 }

@@ -211,6 +211,8 @@ func init() {
 			Edit{batch, "s.sizer.growth.failed(len(rows))", ""}),
 		relayMutant("relay/grows-again-after-a-failed-query", "^TestBatchesDoNotGrowAgainAfterTheirQueryTimedOut$",
 			Edit{"outbox/poll.go", "s.sizer.growth.failed(limit)", ""}),
+		relayMutant("relay/repeats-the-rejected-deletion-of-a-grown-batch", "^TestGrownBatchWhoseDeletionFailsIsDeletedInParts$",
+			Edit{batch, "s.deleteLimit = min(s.deleteLimit, s.cfg.batchSize)", ""}),
 		relayMutant("relay/recovery-misses-the-topics-of-a-grown-batch", "^TestRecoveryLooksForTheTopicsOfAGrownBatch$",
 			Edit{recovery, "depth := s.cfg.grownBatchSize", "depth := s.cfg.batchSize"}),
 
