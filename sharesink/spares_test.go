@@ -155,6 +155,20 @@ func TestIdempotentSinkGetsPastABadRecordIfItsSparesAreBadToo(t *testing.T) {
 	})
 }
 
+// The disk fills in the middle of a batch. A repeated Put still succeeds, because it needs no space.
+func TestFullDiskOfAnIdempotentSinkLosesNothing(t *testing.T) {
+	withSmallWindow(t, func(s *tolerant) {
+		var hasSpace atomic.Bool
+		db := &bulkStore{isPoison: func(n int) bool { return n >= 30 && !hasSpace.Load() }}
+		s.produceInBatches(400)
+		s.start(db.write)
+		s.requireAfter(20*time.Minute, 30, 0)
+		hasSpace.Store(true)
+		s.requireAfter(time.Minute, 400, 0)
+		s.stop()
+	})
+}
+
 // The repeated Put fails, so only later records can show that record 3 is bad.
 func TestQuietSinkWithAPrimaryKeyHoldsBackAndDiscardsNoGoodRecord(t *testing.T) {
 	withSmallWindow(t, func(s *tolerant) {

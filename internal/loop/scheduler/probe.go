@@ -224,7 +224,10 @@ func (s *Scheduler[R]) trialDone(c *Call[R], outcome Outcome, res *Result[R]) {
 
 // probeSucceeded records the success of a probe as evidence, and drops its output.
 func (s *Scheduler[R]) probeSucceeded(c *Call[R]) {
-	s.evidence.noteSuccess(c.seq)
+	provesNothing := c.repeatsCommitted && s.spares.areFailing()
+	if !provesNothing {
+		s.evidence.noteSuccess(c.seq)
+	}
 	switch {
 	case c.repeatsCommitted:
 		s.repeats.succeeded(&s.evidence)

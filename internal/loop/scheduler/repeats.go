@@ -6,6 +6,9 @@ package scheduler
 // The success of a repeated call shows that there is no outage. Its failure alone proves nothing, because the table may
 // have a primary key. It was an outage only if another repeated call succeeds.
 //
+// While spares fail, the success only shows that the sink accepts repeated records. Suppose that the database's disk is
+// full. Every new record fails, but the upsert of a stored one needs no space.
+//
 // The last resort is a record from beyond the broker's window. The group will still deliver that record, and with a
 // primary key it then looks like one more poison record, except to the worker that got [ProbedAhead]. See mayProbeAhead.
 type repeats[R comparable] struct {
@@ -78,10 +81,10 @@ func (s *Scheduler[R]) noteProbedAhead(c *Call[R]) {
 }
 
 // isRepeatUsedUp reports whether a repeated call has nothing left to show. The sink is known to accept such calls, and the
-// next discard needs a record whose success has not justified one yet.
+// next discard needs a record whose success has not justified one yet, or a new one because spares fail.
 func (s *Scheduler[R]) isRepeatUsedUp() bool {
 	needsOtherRecord := s.probes.need == needToken && s.evidence.tokens.isSpent(s.repeats.token)
-	return s.repeats.hasSucceeded && needsOtherRecord
+	return s.repeats.hasSucceeded && (needsOtherRecord || s.spares.areFailing())
 }
 
 // startRepeat starts a repeated call if that can show anything, and reports whether it has.

@@ -87,6 +87,9 @@ func (sp *spares[R]) isInNewerHalf(r *Record[R]) bool {
 	return older >= len(sp.records)/2
 }
 
+// areFailing reports whether a spare has failed since the last success of an ordinary call.
+func (sp *spares[R]) areFailing() bool { return sp.lastFailed != nil }
+
 // takeLastFailed returns lastFailed, and clears it.
 func (sp *spares[R]) takeLastFailed() *Record[R] {
 	failed := sp.lastFailed

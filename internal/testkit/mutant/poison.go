@@ -42,6 +42,8 @@ func init() {
 			"linewait.go", "sinkPatience = 5", "sinkPatience = 1").in(sink),
 		flowMutant("poison/bad-older-spares-cause-a-repeat", "TestBadRecords$/^sink-append-run-outage",
 			spares, " && sp.isInNewerHalf(r)", "").in("txnloop/internal/scorecard"),
+		flowMutant("poison/repeat-outweighs-failing-spares", "TestFullDiskOfAnIdempotentSinkLosesNothing",
+			spares, "return sp.lastFailed != nil", "return false").in(sink),
 		flowMutant("poison/quiet-sink-holds-records-back", quietTest, spares, "spareDistance = 50", "spareDistance = 1").in(sink),
 		flowMutant("poison/outage-of-a-spare-counts-against-a-record", outageTest, spares, "s.evidence.restartClocks()", "").in(sink),
 		flowMutant("poison/each-spare-restarts-the-clocks", outageTest, spares, "sp.lastFailed = nil", "").in(sink),
