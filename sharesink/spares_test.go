@@ -102,17 +102,18 @@ func TestSinkGetsPastAThousandBadRecordsInARow(t *testing.T) {
 	})
 }
 
-// The newest records in the window are all bad, and only the discard of record 3 lets good ones in.
+// The newest records in the window are all bad, and only the discard of record 250 lets good ones in.
 func TestSinkWithAPrimaryKeyGetsPastARunAcrossTheEndOfTheWindow(t *testing.T) {
-	withSmallWindow(t, func(s *tolerant) {
-		isInRun := between(120, 210)
-		db := &bulkStore{isPoison: func(n int) bool { return n == 3 || isInRun(n) }}
+	runOn(t, embedded, 1, func(k *kit) {
+		s := newTolerant(k, k.atLeastOnce(), "put")
+		isInRun := between(1500, 2500)
+		db := &bulkStore{isPoison: func(n int) bool { return n == 250 || isInRun(n) }}
 		s.start(db.insert)
-		for range 30 {
-			s.produce(20)
+		for range 50 {
+			s.produce(100)
 			time.Sleep(time.Second) // the bubble's clock
 		}
-		s.requireAfter(20*time.Minute, 509, 91)
+		s.requireAfter(25*time.Minute, 3999, 1001)
 		s.stop()
 	})
 }

@@ -69,10 +69,18 @@ func TestLateWriteDoesNotHideALostAbort(t *testing.T) {
 func TestTakeoverOnTheSameClientRepairsATransactionThatHasTimedOut(t *testing.T) {
 	for _, user := range []string{superuser, documented} {
 		inOutage(t, user, 2, func(o *outage) {
-			old := o.producer()
-			o.begin(old, "first", 10)
+			session, err := txnsession.New(o.process(), "g/id", txnsession.TransactionTimeout(10*time.Minute))
+			require.NoError(o, err)
+			defer session.Close(o.ctx())
+			old, err := producer.New(session, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			require.NoError(o, err)
+			defer old.Close(o.ctx())
+			require.NoError(o, session.Initialize(o.ctx()))
+			require.NoError(o, session.Begin(o.ctx()))
+			require.NoError(o, o.produce(old, 0, "first"))
 			o.pass(2 * time.Minute) // the watcher has had nothing to do
 			o.timeOutUnnoticed()
+			require.True(o, o.pending(), "the markers are lost")
 			p := o.producerOf(old.TransactionSession().Client(), "g/id")
 			o.begin(p, "second", 20)
 			o.requireOwnOutcomes(p, false)

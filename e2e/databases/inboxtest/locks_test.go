@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -19,6 +20,7 @@ import (
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/inbox"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
@@ -109,6 +111,31 @@ func TestShortLockTimeoutAppliesOnlyToTheLaterRecordsOfABatch(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Once the transaction's context is canceled, database/sql may give the connection to the application at any moment.
+func TestCanceledCallRestoresItsLockTimeoutBeforeItsTransactionIsCanceled(t *testing.T) {
+	on(t, except(dbtest.SQLite, dbtest.Postgres), func(k *kit) {
+		ctx, cancel := context.WithCancel(k.Context())
+		defer cancel()
+		var txErr func() error
+		begin := func(ctx context.Context) (*sql.Tx, outbox.Tx, error) {
+			txErr = ctx.Err
+			return inbox.SQL(k.db)(ctx)
+		}
+		var last *sql.Tx
+		var isRestoredInTime atomic.Bool
+		_ = k.callUntilReturn(ctx, inbox.Handler(k.box, begin, func(_ context.Context, tx *sql.Tx, _ *kgo.Record) error {
+			if tx != last { // the timeout is lowered only for later records
+				last = tx
+				return nil
+			}
+			k.faults.Inject(sqlfault.Fault{Match: "^SET innodb_lock_wait_timeout", OnHit: func() { isRestoredInTime.Store(txErr() == nil) }})
+			cancel()
+			return errBad
+		}), upTo(200)...)
+		require.True(k, isRestoredInTime.Load())
+	})
 }
 
 func TestShorterLockTimeoutOfTheApplicationStays(t *testing.T) {

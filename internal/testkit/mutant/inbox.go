@@ -103,7 +103,8 @@ func init() {
 
 		// Rule 11: give way in a conflict.
 		inboxMutant("inbox/later-records-of-a-batch-wait-long-for-locks", timeoutTest+"commit/postgres", Edit{call, "if done == 1 {", "if false {"}),
-		inboxMutant("inbox/canceled-call-leaves-its-lock-timeout-on-the-connection", timeoutTest+"cancel/mariadb",
+		inboxMutant("inbox/canceled-call-leaves-its-lock-timeout-on-the-connection",
+			"^TestCanceledCallRestoresItsLockTimeoutBeforeItsTransactionIsCanceled$",
 			Edit{attempt, "ctx, a.limits = newLockLimits(ctx)", "_, a.limits = newLockLimits(ctx)"}),
 		inboxMutant("inbox/raises-a-shorter-lock-timeout-of-the-application", "^TestShorterLockTimeoutOfTheApplicationStays$",
 			Edit{attempt, "current_setting('lock_timeout')", "'0'"}),

@@ -58,7 +58,11 @@ var longScenarios = list{
 		"TestSlowProgressOnABacklogIsHealthy",
 		"TestTwentyPausesCostARecordAtMostOneDelivery",
 	},
-	"sharesink":                  {"TestSinkGetsPastAThousandBadRecordsInARow", "TestSinkInAnOutageLocksNoMoreRecordsNearTheDeliveryLimit"},
+	"sharesink": {
+		"TestSinkGetsPastAThousandBadRecordsInARow",
+		"TestSinkInAnOutageLocksNoMoreRecordsNearTheDeliveryLimit",
+		"TestSinkWithAPrimaryKeyGetsPastARunAcrossTheEndOfTheWindow",
+	},
 	"txnloop/internal/scorecard": {"TestBadRecords", "TestScorecard"},
 	"internal/doctest":           {"TestDuplicateThatWaitsOutALongWeekendIsDropped"},
 	"txnsession": {
