@@ -49,13 +49,13 @@ func (sp *spares[R]) reset() { *sp = spares[R]{} }
 func (sp *spares[R]) set(recs []*Record[R]) { sp.records = recs }
 
 // best returns the newest of the spares that have failed least often, or nil.
-func (sp *spares[R]) best() (best *Record[R]) {
-	for _, r := range sp.records {
-		if best == nil || r.failedProbes <= best.failedProbes {
-			best = r
-		}
+func (sp *spares[R]) best() *Record[R] {
+	if len(sp.records) == 0 {
+		return nil
 	}
-	return best
+	return slices.MinFunc(sp.records, func(a, b *Record[R]) int {
+		return cmp.Or(cmp.Compare(a.failedProbes, b.failedProbes), cmp.Compare(b.seq, a.seq))
+	})
 }
 
 // take removes a spare whose call is about to start for a failing record.
