@@ -125,6 +125,10 @@ type finding struct {
 	// followsCommit is true if the verdict is Nothing, and the coordinator reports the commit of the
 	// previous transaction: see emptyepoch.go.
 	followsCommit bool
+	// lacksMarker is true if the witness's partition was read to its end, and has no marker of the transaction.
+	lacksMarker bool
+	// isForgotten is true if the transaction is open in its partitions, but not at the coordinator: see forgotten.go.
+	isForgotten bool
 }
 
 // inquire looks up the outcome of t and the owner of its transactional ID. It queries the
@@ -142,6 +146,7 @@ func (s *Session) inquire(ctx context.Context, t *transaction) (finding, error) 
 	view := t.view() // Outcome may run concurrently with a call that updates t
 	view.registered = registered
 	found, err := s.findOutcome(ctx, t, view, q)
+	found.isForgotten = err == nil && q.err == nil && view.showsForgotten(q.st, found)
 	found.now = q.st.Identity()
 	found.cannotDescribe = errors.Is(q.err, kerr.UnsupportedVersion)
 	found.owner = q.conclude(ctx)
@@ -204,6 +209,7 @@ func (q *ownerInquiry) refineByMarker(ctx context.Context, t *transaction, view 
 		return found, nil // the markers cannot be read: rely on the coordinator
 	}
 	found.Verdict = Unknown
+	found.lacksMarker = errors.Is(err, errNoMarker)
 	ev := &found.Evidence
 	ev.Source = "none"
 	ev.Text += "; " + err.Error()
