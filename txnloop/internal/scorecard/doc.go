@@ -28,6 +28,10 @@
 //     for all members together. It exceeds 1 where records of the last fetch responses wait outside the
 //     buffer. It leaves out output, and a record that is fetched again counts only from its last poll.
 //   - requests is the number of requests that the loop's clients complete until the last commit.
+//   - heap is by how much the live heap has grown when a quarter of the records are handled, in the unit of
+//     buffer. It includes the loop's clients, and what the cluster has stored meanwhile.
+//   - standstill is the longest time, in seconds, for which a partition had a record that could run, and
+//     did not advance.
 //
 // # Bad records
 //

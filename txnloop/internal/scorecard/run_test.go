@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io"
-	"maps"
 	"math/rand/v2"
 	"slices"
 	"sync"
@@ -34,9 +33,12 @@ func measure(t *testing.T, w workload) (s scores) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		r := newRun(t, w)
+		heapBefore := liveHeap()
 		stop := r.startLoop()
+		r.await(r.quarterHandled, "a quarter of the records are handled")
+		heapGrowth := max(0, liveHeap()-heapBefore)
 		r.await(r.allCommitted, "all records are committed")
-		s = r.scores()
+		s = r.scores(heapGrowth)
 		stop()
 		r.verifyOutput()
 	})
@@ -66,8 +68,8 @@ type run struct {
 	cluster *txntest.Cluster
 	dial    dialFunc
 
-	writerTraffic, loopTraffic         traffic
-	started, halfHandled, allCommitted chan struct{}
+	writerTraffic, loopTraffic                         traffic
+	started, quarterHandled, halfHandled, allCommitted chan struct{}
 
 	mu                          sync.Mutex
 	firstCall                   time.Time
@@ -86,7 +88,8 @@ func newRun(t *testing.T, w workload) *run {
 	t.Helper()
 	r := &run{
 		workload: w.withDefaults(), t: t, inputs: w.inputs(),
-		started: make(chan struct{}), halfHandled: make(chan struct{}), allCommitted: make(chan struct{}),
+		started: make(chan struct{}), quarterHandled: make(chan struct{}),
+		halfHandled: make(chan struct{}), allCommitted: make(chan struct{}),
 	}
 	r.histories = make([]history, len(r.inputs))
 	r.startCluster()
@@ -144,7 +147,7 @@ func (r *run) await(event <-chan struct{}, what string) {
 	r.t.Helper()
 	select {
 	case <-event:
-	case <-time.After(10 * time.Minute):
+	case <-time.After(10*time.Minute + r.leastTime(r.inputs)):
 		r.t.Fatalf("timed out waiting until %s", what)
 	}
 }
@@ -288,7 +291,11 @@ func (r *run) countHandled(id int) {
 		return
 	}
 	r.histories[id].isHandled = true
-	if r.handled++; r.handled == len(r.inputs)/2 {
+	r.handled++
+	switch r.handled {
+	case len(r.inputs) / 4:
+		close(r.quarterHandled)
+	case len(r.inputs) / 2:
 		close(r.halfHandled)
 	}
 }
@@ -314,49 +321,4 @@ func (r *run) verifyOutput() {
 			r.t.Fatalf("record %d was committed %d times", id, n)
 		}
 	}
-}
-
-// scores returns the metrics of a run that has committed all records.
-func (r *run) scores() scores {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	var took, longestDelay time.Duration
-	for id, h := range r.histories {
-		committedAt := h.committed.Sub(r.firstCall)
-		took = max(took, committedAt)
-		if in := r.inputs[id]; in.writtenAt > 0 {
-			longestDelay = max(longestDelay, committedAt-in.writtenAt)
-		}
-	}
-	s := scores{
-		speed:    r.leastTime(r.inputs).Seconds() / took.Seconds(),
-		fetched:  float64(r.loopTraffic.fetched.Load()) / float64(r.writerTraffic.produced.Load()),
-		delay:    notMeasured,
-		repeated: notMeasured,
-		buffer:   float64(r.peakBufferedBytes()) / float64(r.members*r.bufferBytes()),
-		requests: float64(r.loopTraffic.requests.Load()),
-	}
-	if longestDelay > 0 {
-		s[delay] = longestDelay.Seconds()
-	}
-	return s
-}
-
-// peakBufferedBytes counts each record from its last poll to its commit. The loop does not report when it
-// evicts a record, so counting from the first poll would include records that it no longer holds.
-func (r *run) peakBufferedBytes() (peak int) {
-	changes := make(map[time.Duration]int)
-	for id, h := range r.histories {
-		require.False(r.t, h.lastPolled.IsZero(), "the hook sees each polled record")
-		if h.lastPolled.Before(h.committed) { // a restart or rebalance may poll a committed record again
-			changes[h.lastPolled.Sub(r.firstCall)] += r.inputs[id].bufferedBytes()
-			changes[h.committed.Sub(r.firstCall)] -= r.inputs[id].bufferedBytes()
-		}
-	}
-	held := 0
-	for _, at := range slices.Sorted(maps.Keys(changes)) {
-		held += changes[at]
-		peak = max(peak, held)
-	}
-	return peak
 }

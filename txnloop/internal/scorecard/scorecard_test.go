@@ -91,9 +91,9 @@ func TestStoredFileMatchesTheWorkloads(t *testing.T) {
 }
 
 func TestOnlyWorseValuesAreRegressions(t *testing.T) {
-	stored := scores{speed: 0.8, fetched: 2, delay: 1, repeated: 100, buffer: 0.5, requests: 1000}
-	slightlyWorse := scores{speed: 0.79, fetched: 2.1, delay: 1.1, repeated: 105, buffer: 0.52, requests: 1050}
-	muchWorse := scores{speed: 0.6, fetched: 3, delay: 2, repeated: 200, buffer: 0.8, requests: 1500}
+	stored := scores{speed: 0.8, fetched: 2, delay: 1, repeated: 100, buffer: 0.5, requests: 1000, heap: 1, standstill: 60}
+	slightlyWorse := scores{speed: 0.79, fetched: 2.1, delay: 1.1, repeated: 105, buffer: 0.52, requests: 1050, heap: 1.1, standstill: 65}
+	muchWorse := scores{speed: 0.6, fetched: 3, delay: 2, repeated: 200, buffer: 0.8, requests: 1500, heap: 2, standstill: 120}
 	var w workload
 	assert.Empty(t, w.regressions(stored, slightlyWorse))
 	assert.Empty(t, w.regressions(muchWorse, stored))

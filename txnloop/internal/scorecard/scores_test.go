@@ -15,6 +15,8 @@ const (
 	repeated
 	buffer
 	requests
+	heap
+	standstill
 	numMetrics
 )
 
@@ -43,6 +45,9 @@ var columns = [numMetrics]struct {
 	// How much waits outside a full buffer depends on the order of the partitions in a response.
 	buffer:   {"buffer", 2, tolerance{absolute: 0.15, relative: 0.60, floor: 0.6}},
 	requests: {"requests", 0, tolerance{absolute: 40, relative: 0.15}},
+	// The heap is a single sample, which may come before or after a response.
+	heap:       {"heap", 2, tolerance{absolute: 0.50}},
+	standstill: {"standstill", 0, tolerance{absolute: 5, relative: 0.25}},
 }
 
 // noise multiplies the tolerances of the workloads that vary more than the others between runs. Each

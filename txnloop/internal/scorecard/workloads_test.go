@@ -33,6 +33,11 @@ var workloads = []workload{
 	{name: "big-key-p1-c16", concurrency: 16, restarts: true, tenants: []tenant{{partitions: 1, records: 3000, size: 200, keys: everyTenthIsHot, call: 100 * ms}}},
 	{name: "unique-p48-c16-members", concurrency: 16, members: 3, brokers: 3, tenants: []tenant{{partitions: 48, records: 9600, size: 2000, keys: unique, call: 100 * ms}}},
 
+	// Backlogs of which one fetch decodes to much memory, or to much work.
+	{name: "small-records-p12", isBatch: true, batchBytes: 64 << 10, tenants: []tenant{{partitions: 12, records: 72_000, size: 50, compresses: true, call: ms}}},
+	{name: "slow-p48", tenants: []tenant{{partitions: 48, records: 1920, size: 8000, compresses: true, call: 600 * ms}}},
+	{name: "one-key-p100-c128", concurrency: 128, batchBytes: 64 << 10, tenants: []tenant{{partitions: 100, records: 30_000, size: 1000, compresses: true, keys: oneKey, call: 400 * ms}}},
+
 	// Share groups.
 	{name: "share-batch-p12", group: shareWithClaims, isBatch: true, tenants: []tenant{{partitions: 12, records: 4800, size: 500, call: 3 * ms}}},
 	{name: "share-p1-c256", group: shareWithKIP1289, concurrency: 256, restarts: true, tenants: []tenant{{partitions: 1, records: 5120, size: 500, call: 500 * ms}}},
