@@ -28,7 +28,7 @@ func (c *conn) coordinate(id string) (*transaction, int16) {
 // may return the transaction from its snapshot.
 func (c *conn) takeHere(id string) (*transaction, int16) {
 	co := c.cluster.txns
-	t := co.take(id)
+	t := c.take(id)
 	if t == nil || co.nodeOf(t) == c.node.id {
 		return t, 0
 	}

@@ -28,6 +28,7 @@ type conn struct {
 
 	cluster *Cluster
 	node    *node
+	process *process // the run of node that accepted the connection
 
 	client net.Conn // to faultnet, which relays it to the client
 	remote net.Addr // the client's address
@@ -40,8 +41,8 @@ type conn struct {
 	onEnds []func()
 }
 
-func newConn(n *node, client net.Conn, remote net.Addr) *conn {
-	c := &conn{cluster: n.c, node: n, client: client, remote: remote, ups: make(map[int32]*upstream)}
+func newConn(n *node, proc *process, client net.Conn, remote net.Addr) *conn {
+	c := &conn{cluster: n.c, node: n, process: proc, client: client, remote: remote, ups: make(map[int32]*upstream)}
 	c.connected, c.cancel = context.WithCancel(context.Background())
 	return c
 }
@@ -101,7 +102,7 @@ func (c *conn) disconnect() {
 
 // handle serves one request. If it returns false, the connection must be closed.
 func (c *conn) handle(frame []byte) bool {
-	if !c.node.awake() {
+	if !c.node.awake() || c.process.isKilled.Load() {
 		return false
 	}
 	r, err := parse(frame, flexible)
@@ -131,6 +132,17 @@ func (c *conn) handle(frame []byte) bool {
 	}
 	c.cluster.share.served(c, r, act == silent)
 	return act == silent || c.write(out)
+}
+
+// take returns the transaction for id, held. It returns nil if the node was killed
+// or the cluster is closing; the handler must then return hangup.
+func (c *conn) take(id string) *transaction {
+	t := c.cluster.txns.take(id)
+	if t != nil && c.process.isKilled.Load() {
+		t.release()
+		return nil
+	}
+	return t
 }
 
 func (c *conn) write(frame []byte) bool {

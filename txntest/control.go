@@ -102,11 +102,15 @@ func (co *coordinator) placed(id string, node int32) int32 {
 // live node takes over its partitions and its coordinator and controller roles.
 // The node's in-memory state is lost, as with MoveLeader. KillNode returns an
 // error if the node is already down.
+//
+// A request in flight to the node's transaction coordinator, or a transactional
+// Produce, takes effect before KillNode returns or not at all.
 func (c *Cluster) KillNode(node int32) error {
 	n, err := c.node(node)
 	if err != nil {
 		return err
 	}
+	n.killProcess() // before reload, which waits for the handlers that hold a transaction
 	if err := c.txns.reload(node); err != nil {
 		return err
 	}

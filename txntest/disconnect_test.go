@@ -200,3 +200,30 @@ func TestCloseDoesNotWaitForAFetch(t *testing.T) {
 		require.Zero(t, time.Since(began))
 	})
 }
+
+// A late InitProducerId aborts the open transaction, as on Kafka, unless the node that read it was killed.
+func TestRequestOutlivesItsClientButNotItsNode(t *testing.T) {
+	t.Parallel()
+	for isKilled, want := range map[bool]string{false: "CompleteAbort", true: "Ongoing"} {
+		t.Run(fmt.Sprint("killed=", isKilled), func(t *testing.T) {
+			oneNodeInBubble(t, func(t *testing.T, c *txntest.Cluster) {
+				id := "id"
+				first := newRaw(t, c, id).init()
+				reached, resume := make(chan struct{}), make(chan struct{})
+				c.DelayACLCheck(reached, resume)
+				sendAndDie(t, c, wireFormat(&kmsg.InitProducerIDRequest{
+					Version: 4, TransactionalID: &id, TransactionTimeoutMillis: 60_000, ProducerID: first.id, ProducerEpoch: first.epoch,
+				}))
+				<-reached
+				if isKilled {
+					require.NoError(t, c.RestartNode(0))
+				}
+				r := newRaw(t, c, id)
+				require.Zero(t, r.add(r.init()))
+				close(resume)
+				synctest.Wait()
+				require.Equal(t, want, r.describe().State)
+			})
+		})
+	}
+}

@@ -22,6 +22,7 @@ import (
 //   - Each client connection has its own connection to kfake. Handlers use it where the client's ACLs
 //     apply, and a superuser connection otherwise.
 //   - A request that a node has read is served to its end, even if the client disconnects; see conn.
+//     Only killing the node drops it; see process.
 //   - A request that modifies a transaction holds it exclusively, even while waiting for kfake, and
 //     never holds two. No mutex is held during that wait.
 //   - Time comes from the cluster's clock, so that Cluster.Advance can move it.

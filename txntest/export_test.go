@@ -41,3 +41,17 @@ func (c *Cluster) CountKfake() func() int64 {
 	})
 	return n.Load
 }
+
+// DelayACLCheck makes the next request to a transaction coordinator wait in its ACL check until resume is closed.
+// It closes reached when the wait begins.
+func (c *Cluster) DelayACLCheck(reached chan<- struct{}, resume <-chan struct{}) {
+	var isUsed atomic.Bool
+	c.fake.ControlKey(int16(kmsg.EndTxn), func(kmsg.Request) (kmsg.Response, error, bool) { // see mayWrite
+		wasUsed := isUsed.Swap(true)
+		if !wasUsed {
+			close(reached)
+			c.fake.SleepControl(func() { <-resume })
+		}
+		return nil, nil, false
+	})
+}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -26,9 +27,28 @@ type node struct {
 
 	mu       sync.Mutex
 	front    net.Listener // nil while the node is down
+	process  *process     // replaced at each restart
 	frozen   *freeze      // nil unless the node is frozen
 	snapshot *txnSnapshot // from before the node was frozen; nil if it never was
 	clients  map[net.Conn]struct{}
+}
+
+// process is one run of a node, from its start until it is killed.
+//
+// A broker's requests die with its process, but a handler's goroutine survives KillNode. Suppose that it has read an
+// InitProducerId, and is next scheduled after the node has restarted and the client has begun a transaction. It would
+// abort that transaction. So a conn checks its process before each request, and again once it holds a transaction.
+//
+// KillNode does not wait for all handlers instead, because a long poll or a kfake control function can block one.
+type process struct {
+	isKilled atomic.Bool
+}
+
+// killProcess makes the node drop its clients' requests. Call stop next.
+func (n *node) killProcess() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.process.isKilled.Store(true)
 }
 
 // newNode creates the listener for kfake's next broker, and the node in front of it.
@@ -46,7 +66,7 @@ func (c *Cluster) newNode(address string) (net.Listener, error) {
 	}
 	n := &node{
 		c: c, id: int32(len(c.nodes)), addr: front.Addr().String(), hold: hold,
-		kfake: newPipeListener(front.Addr()), front: front,
+		kfake: newPipeListener(front.Addr()), front: front, process: new(process),
 		clients: make(map[net.Conn]struct{}),
 	}
 	n.admin = newAdminConn(n, c.admin)
@@ -101,7 +121,7 @@ func (n *node) supports(key, version int16) bool {
 // start accepts clients until the node is stopped.
 func (n *node) start() {
 	n.mu.Lock()
-	front := n.front
+	front, proc := n.front, n.process
 	n.mu.Unlock()
 	if front == nil {
 		return // the node was killed meanwhile
@@ -111,7 +131,7 @@ func (n *node) start() {
 			raw, err := front.Accept()
 			switch {
 			case err == nil:
-				n.serve(raw)
+				n.serve(raw, proc)
 			case errors.Is(err, net.ErrClosed):
 				return
 			default: // for example, the process has no file descriptors left
@@ -126,20 +146,20 @@ func (n *node) start() {
 }
 
 // serve starts serving a client.
-func (n *node) serve(raw net.Conn) {
+func (n *node) serve(raw net.Conn, proc *process) {
 	n.mu.Lock()
 	up := n.front != nil
 	if up {
 		n.clients[raw] = struct{}{}
 	}
 	n.mu.Unlock()
-	if !up || !n.c.spawn(func() { n.relay(raw) }) {
+	if !up || !n.c.spawn(func() { n.relay(raw, proc) }) {
 		_ = raw.Close()
 	}
 }
 
 // relay connects a client to a new conn through the fault injector.
-func (n *node) relay(raw net.Conn) {
+func (n *node) relay(raw net.Conn, proc *process) {
 	defer func() {
 		n.mu.Lock()
 		delete(n.clients, raw)
@@ -152,7 +172,7 @@ func (n *node) relay(raw net.Conn) {
 	}
 	_ = n.c.net.Relay(context.Background(), client, n.addr, func(context.Context, string, string) (net.Conn, error) {
 		ours, theirs := net.Pipe()
-		c := newConn(n, theirs, raw.RemoteAddr())
+		c := newConn(n, proc, theirs, raw.RemoteAddr())
 		if !n.c.spawn(c.serve) {
 			return nil, net.ErrClosed
 		}
@@ -202,5 +222,6 @@ func (n *node) listenAgain() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.front = front
+	n.process = new(process)
 	return nil
 }

@@ -37,7 +37,7 @@ func handleProduce(c *conn, r *request) (kmsg.Response, action) {
 	case len(producers) == 0:
 		return nil, hangup
 	}
-	t := c.cluster.txns.take(*id)
+	t := c.take(*id)
 	if t == nil {
 		return nil, hangup
 	}

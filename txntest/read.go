@@ -36,7 +36,7 @@ func (c *Cluster) directOpts() []kgo.Opt {
 				return nil, dialErr
 			}
 			ours, theirs := net.Pipe()
-			cn := newConn(n, theirs, n.kfake.addr)
+			cn := newConn(n, new(process), theirs, n.kfake.addr) // KillNode does not affect it
 			if !c.spawn(cn.serve) {
 				return nil, dialErr
 			}
