@@ -3,6 +3,7 @@ package txnsession_test
 import (
 	"math"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -55,6 +56,7 @@ func TestSessionSurvivesLostResponsesToARenewal(t *testing.T) {
 				expired := s.ProducerID()
 				k.interruptRenewal(s, faultnet.CutAfter)
 				k.interruptInitialize(s, 0, faultnet.CutAfter)
+				synctest.Wait() // for the last attempt, which would abort the next transaction if it arrived late
 				require.NoError(t, s.Initialize(k.Ctx()))
 				require.NotEqual(t, expired, s.ProducerID())
 				require.Equal(t, opts != nil, k.describe("id").TimeoutMillis == math.MaxInt32)
