@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
@@ -241,7 +243,8 @@ func (s *Session) discardFailed(op string, err error) error {
 	return e
 }
 
-// tryEnd sends EndTxn and, if the response is inconclusive, looks up the outcome. An
+// tryEnd sends EndTxn and, if the response is inconclusive, looks up the outcome. If the
+// coordinator has forgotten the transaction, tryEnd reopens it for the next attempt. An
 // error means that nothing was sent, because of a participant or of Close.
 func (s *Session) tryEnd(ctx context.Context, op string, t *transaction, commit bool, participants []*Txn) (reply, error) {
 	if r := s.checkBeforeEnd(ctx, t, commit); r != nil {
@@ -254,5 +257,12 @@ func (s *Session) tryEnd(ctx context.Context, op string, t *transaction, commit 
 	case r != nil:
 		return *r, nil
 	}
-	return s.readEnd(ctx, t, res), nil
+	end := s.readEnd(ctx, t, res)
+	if end.found.isForgotten && errors.Is(res.Err, kerr.InvalidTxnState) {
+		isReopened := t.reopen(ctx)
+		if isReopened {
+			end.found.Verdict = Open
+		}
+	}
+	return end, nil
 }

@@ -181,12 +181,6 @@ func (s *Session) readEnd(ctx context.Context, t *transaction, res transport.Res
 				found.owner = ownerUnclear
 			}
 		}
-		if found.isForgotten && errors.Is(res.Err, kerr.InvalidTxnState) {
-			isReopened := t.reopen(ctx)
-			if isReopened {
-				found.Verdict = Open
-			}
-		}
 		r.found = found
 	}
 	return r

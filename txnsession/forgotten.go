@@ -6,8 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -43,14 +41,24 @@ func (t *transaction) reopen(ctx context.Context) bool {
 	timeLeft := s.timeoutLocked() - wait.Age(t.began) // afterward, an operator may have aborted it as hanging
 	s.mu.Unlock()
 	if hasOtherWork || len(written) == 0 || timeLeft <= 0 {
-		s.tc.Logger().Log(kgo.LogLevelWarn, "the coordinator has forgotten a transaction that cannot be reopened; its records may stay open",
-			"transactional_id", s.id)
+		s.warnForgotten("the coordinator has forgotten a transaction that cannot be reopened; its records may stay open")
 		return false
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeLeft)
 	defer cancel()
 	res := s.lane.Do(ctx, coordinator.AddPartitions(s.id, t.ident, written, time.Now()))
-	s.tc.Logger().Log(kgo.LogLevelWarn, "the coordinator has forgotten a transaction, so its partitions were added again",
-		"transactional_id", s.id, "err", res.Err)
-	return res.Err == nil
+	if res.Err != nil {
+		s.warnForgotten("the coordinator has forgotten a transaction, and adding its partitions again failed; its records may stay open",
+			"err", res.Err)
+		return false
+	}
+	s.warnForgotten("the coordinator has forgotten a transaction, so its partitions were added again")
+	return true
+}
+
+// warnForgotten logs msg as a warning once a minute, and otherwise at DEBUG. Each transactional ID has its own limit,
+// because an operator needs every ID whose records may stay open.
+func (s *Session) warnForgotten(msg string, keyvals ...any) {
+	level := s.tc.Warnings().Level(msg + s.id)
+	s.tc.Logger().Log(level, msg, append([]any{"transactional_id", s.id}, keyvals...)...)
 }

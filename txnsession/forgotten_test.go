@@ -1,6 +1,7 @@
 package txnsession_test
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -71,4 +72,23 @@ func TestTransactionIsNotReopenedIfItsCommitCouldBeIncomplete(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFailureToReopenIsLoggedOnceAMinute(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		rec := k.record()
+		s, _ := k.open("id", "a")
+		k.leaveUnresolved(s, faultnet.CutBefore)
+		k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, forever, kerr.TopicAuthorizationFailed.Code)
+		for range 2 {
+			k.forget("id", "CompleteCommit")
+			require.ErrorIs(t, s.Commit(k.Ctx()), kerr.InvalidTxnState)
+		}
+		require.Equal(t, 2, k.Requests(kmsg.AddPartitionsToTxn))
+		rec.mu.Lock()
+		defer rec.mu.Unlock()
+		log := strings.Join(rec.warned, "\n")
+		require.Equal(t, 1, strings.Count(log, "adding its partitions again failed"), log)
+		require.NotContains(t, log, "were added again")
+	})
 }
