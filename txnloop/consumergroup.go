@@ -52,6 +52,7 @@ func ConsumerGroup(group string, topics []string, opts ...kgo.Opt) Source {
 		g.cfg.Group = l.group
 		g.cfg.Topics = topics
 		g.cfg.HandlerTimeout = l.cfg.handlerTimeout
+		g.cfg.MaxBufferedBytes = l.cfg.maxBufferedBytes
 		if l.cfg.table != nil {
 			g.cfg.Changelog = l.cfg.table.Changelog
 		}

@@ -143,13 +143,13 @@ func TestBacklogLeavesTheApplicationsFetchLimits(t *testing.T) {
 			}
 		})
 		keepClient := kgo.OnPartitionsAssigned(func(_ context.Context, cl *kgo.Client, _ map[string][]int32) { client.Store(cl) })
-		p.run(k.consumerGroup(keepClient, kgo.DisableFetchSessions()), oneByOne(k.taking(100*time.Millisecond)), txnloop.MaxBufferedBytes(100_000))
+		p.run(k.consumerGroup(keepClient, kgo.DisableFetchSessions()), oneByOne(k.taking(100*time.Millisecond)))
 		k.pass(20 * time.Second)
-		client.Load().UpdateFetchMaxBytes(3<<20, 2<<20)
+		client.Load().UpdateFetchMaxBytes(3<<10, 2<<10) // below what the loop would choose
 		k.upload(0, 800, nil)
 		for range 6 {
 			k.pass(20 * time.Second)
-			require.Equal(k, []int32{3 << 20, 2 << 20}, []int32{total.Load(), perPartition.Load()})
+			require.Equal(k, []int32{3 << 10, 2 << 10}, []int32{total.Load(), perPartition.Load()})
 		}
 	})
 }

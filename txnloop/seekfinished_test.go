@@ -150,7 +150,8 @@ func TestSeekDoesNotDropMoreThanItSaves(t *testing.T) {
 			}
 			return false
 		}})
-		p.run(k.source(), k.mirror).awaitRecords(1 + 7*30)
+		roomForAllPartitions := txnloop.MaxBufferedBytes(2 << 30) // even in the first response
+		p.run(k.source(), k.mirror, roomForAllPartitions).awaitRecords(1 + 7*30)
 		k.awaitOffset(0, 45)
 		require.Less(k, meter[kmsg.Fetch].Load(), int64(k.sent*bulkySize/100*105))
 		require.False(k, hasSought.Load())

@@ -12,11 +12,14 @@ const (
 	headerOverhead = 40
 )
 
+// Overhead returns about how much memory a record with that many headers takes besides its bytes.
+func Overhead(headers int) int { return recordOverhead + headers*headerOverhead }
+
 // SizeOf returns how much of the buffer a record takes.
 func SizeOf(r *kgo.Record) int32 {
-	n := recordOverhead + len(r.Key) + len(r.Value)
+	n := Overhead(len(r.Headers)) + len(r.Key) + len(r.Value)
 	for _, h := range r.Headers {
-		n += headerOverhead + len(h.Key) + len(h.Value)
+		n += len(h.Key) + len(h.Value)
 	}
 	return int32(min(n, math.MaxInt32))
 }

@@ -15,6 +15,8 @@ type Fetch struct {
 	Bytes   int64
 	// ListsEnds asks for [Fetched.Ends], which may come with a later fetch.
 	ListsEnds bool
+	// Parts limits what a consumer group's source requests from the brokers from now on.
+	Parts PartLimit
 	// Locks, if set, is how many records each broker of a share group may lock, even if that splits a
 	// batch. The source then does not fetch ahead.
 	Locks int
@@ -24,6 +26,14 @@ type Fetch struct {
 	Skip []PartitionID
 	// Drain returns the records that a share group has already locked, and fetches no more.
 	Drain bool
+}
+
+// PartLimit is how much one response should have for one partition. The zero value leaves that to the source.
+type PartLimit struct {
+	// Bytes is in the unit of [Record.Size].
+	Bytes int64
+	// IsStrict asks for that size even if such small parts waste traffic.
+	IsStrict bool
 }
 
 // CancelFetch makes the Fetch in progress return.

@@ -14,33 +14,27 @@ import (
 //     a partition needs to catch up once before it can keep up.
 //   - The others are fetched in turn, as many at a time as fit within the limit. A turn lasts about as long for a quick
 //     partition as for a slow one, or the slow ones would end up with all the memory.
-//   - If no other fits, a failing partition gives up its arrivals, and fetches them again later. So does one that
-//     waits for a hot key while most calls are idle.
+//   - The more backlogs there are, the smaller are the parts that the source is asked for, so that more of them fit.
+//   - If no other fits, some partitions give up their arrivals, and fetch them again later: see yield.go.
 type admission[R comparable] struct {
 	cfg        *Config[R]
 	clock      *clock
 	emit       func(Action)
+	buffer     *buffer
 	arrivals   *arrivals[R]
 	quota      *quota[R]
 	congestion *congestion
+	turns      *turns[R]
 
 	sourceBytes int64 // about how many fetched bytes the source holds, and has not returned yet
-	// firstSourceBytes is sourceBytes as of the last fetch that found no arrivals. The source would hold that much in any
-	// case, so the arrivals may too.
-	firstSourceBytes      int64
-	partitionsPerResponse int64 // how many partitions fit in one of the source's responses, up to maxSideBySide
-	recordSize            int64 // the average size of a record in the last batch that became an arrival
+	partBytes   int64 // about how much arrives when a backlog is fetched: see [Fetched.PartBytes]
+	recordSize  int64 // the average size of a record in the last batch that became an arrival
 	// unlistedBytes is how many bytes have arrived for partitions at their quota since a fetch last had ListsEnds.
 	unlistedBytes int64
 
-	// The source returns a response in several fetches. A stretch is the consecutive batches that one response has for one
-	// partition. The largest stretch predicts how much arrives when a backlog is fetched.
-	stretchOf        PartitionID // the partition of the current stretch
-	stretchBytes     int64       // the size of the current stretch
-	maxStretchBytes  int64       // the size of the largest stretch so far
-	hasResponseEnded bool        // the last fetch has finished a response, so the next one begins a new stretch
-
-	pausedPartitions int // how many partitions have a mode other than fetching
+	backlogs          int  // how many partitions had arrivals or a backlog at the last choice
+	hasDroppedHealthy bool // a partition without a failing record has given up arrivals since there were last no backlogs
+	pausedPartitions  int  // how many partitions have a mode other than fetching
 
 	// choosePartitions does nothing while its last result is valid, and the arrivals have not changed.
 	isValid         bool
@@ -54,6 +48,8 @@ type partitionAdmission struct {
 	turnEnded   uint64    // the seq at which its last turn ended; the backlog with the lowest is fetched first
 	turnRecords int64     // how many records have been fetched in its current turn
 	awaitedAt   time.Time // since when it has had no records: the last resume, batch or end of a turn
+	starvedAt   time.Time // since when it has had a backlog and no record to run; zero at other times
+	callTurn    int64     // what its turns.turn was when its last batch came
 	rewinds     int       // the Serial of its last [Rewind]; batches from before that are ignored
 }
 
@@ -66,18 +62,25 @@ const (
 	pausedDropping           // the source drops the records that it has fetched
 )
 
-const (
-	// maxSideBySide is how many backlogs are fetched side by side however small MaxBytes is. The others wait until one of
-	// those has used its megabyte, which can take minutes.
-	maxSideBySide = 16
-	// maxSilence ends the turn of a partition that gets no records, as when it has no leader.
-	maxSilence = 2 * time.Second
-)
+// maxSilence ends the turn of a partition that gets no records, as when it has no leader.
+const maxSilence = 2 * time.Second
 
-// limit returns how many bytes the arrivals may take. It exceeds half of MaxBytes only if the source alone would hold more.
+// limit returns how many bytes the backlogs may take outside the buffer, here and in the source together. With the buffer,
+// that is at most one and a half times MaxBytes. Small backlogs and bursts may add a quarter. One part always fits, because
+// a batch cannot be divided.
 func (a *admission[R]) limit() int64 {
-	responseBytes := max(1, a.partitionsPerResponse) * a.maxStretchBytes
-	return max(a.cfg.MaxBytes/2, a.firstSourceBytes, responseBytes)
+	threeQuarters := a.cfg.MaxBytes / 4 * 3
+	bufferExcess := max(0, a.buffer.bytes-threeQuarters)
+	return max(threeQuarters-bufferExcess, a.partBytes)
+}
+
+// partLimit returns the size of a part at which all backlogs would fit. Small parts cost some traffic, so the limit is
+// strict only once large ones have had to be dropped, which costs more.
+func (a *admission[R]) partLimit() PartLimit {
+	if a.backlogs == 0 {
+		return PartLimit{}
+	}
+	return PartLimit{Bytes: max(1, a.limit()/int64(a.backlogs)), IsStrict: a.hasDroppedHealthy}
 }
 
 // invalidate makes the next choosePartitions decide again.
@@ -87,14 +90,7 @@ func (a *admission[R]) invalidate() { a.isValid = false }
 func (a *admission[R]) noteFetch(e Fetched[R]) {
 	a.invalidate()
 	a.sourceBytes = e.HeldBytes
-	a.partitionsPerResponse = int64(min(e.PartsPerResponse, maxSideBySide))
-	if a.arrivals.bytes == 0 {
-		a.firstSourceBytes = e.HeldBytes
-	}
-	if a.hasResponseEnded {
-		a.stretchBytes = 0
-	}
-	a.hasResponseEnded = e.Turnover || !e.More
+	a.partBytes = e.PartBytes
 }
 
 func (a *admission[R]) noteLogEnd(p *partition[R], offset int64) {
@@ -105,19 +101,16 @@ func (a *admission[R]) noteLogEnd(p *partition[R], offset int64) {
 func (a *admission[R]) noteBatch(p *partition[R], b Batch[R]) {
 	a.noteLogEnd(p, b.End)
 	p.admission.turnRecords += int64(len(b.Records))
+	p.admission.starvedAt = time.Time{}
+	p.admission.callTurn = p.turns.turn
 	p.admission.awaitedAt = a.clock.now
 }
 
-// measure learns the sizes of stretches and records from a batch that is about to become an arrival.
-func (a *admission[R]) measure(p *partition[R], b Batch[R]) {
-	size := sizeOf(b.Records)
-	if a.stretchOf != p.id || p.arrivals.bytes == 0 {
-		a.stretchOf = p.id
-		a.stretchBytes = 0
+// measure learns the size of records from a batch that is about to become an arrival.
+func (a *admission[R]) measure(b Batch[R]) {
+	if len(b.Records) > 0 {
+		a.recordSize = max(1, sizeOf(b.Records)/int64(len(b.Records)))
 	}
-	a.stretchBytes += size
-	a.maxStretchBytes = max(a.maxStretchBytes, a.stretchBytes)
-	a.recordSize = max(1, size/int64(max(1, len(b.Records))))
 }
 
 // forgetDroppedBytes corrects the estimate of what the source still holds. A fetch returns immediately if the source has
@@ -133,10 +126,15 @@ func (a *admission[R]) forgetDroppedBytes(fetchAge time.Duration) {
 func (a *admission[R]) choosePartitions(partitions []*partition[R]) {
 	isUnchanged := a.isValid && a.arrivalsVersion == a.arrivals.version
 	allKeepUp := !a.arrivals.hasAny() && a.pausedPartitions == 0 && len(a.quota.watched) == 0
+	if allKeepUp {
+		a.backlogs = 0
+		a.hasDroppedHealthy = false
+	}
 	if isUnchanged || allKeepUp {
 		return
 	}
 	a.dropBursts()
+	fetchesAll := a.arrivals.bytes == 0 && !a.quota.isRationing() // the source's own limits are then enough
 	var backlogs []*partition[R]
 	for _, p := range partitions {
 		if p.quota.isReached {
@@ -147,13 +145,14 @@ func (a *admission[R]) choosePartitions(partitions []*partition[R]) {
 		case p.quota.isReached && p.admission.mode == pausedDropping: // it stays paused, since it could not use what it has given up
 		case len(p.arrivals.batches) > 0:
 			a.setMode(p, pausedKeeping)
-		case a.arrivals.bytes == 0 || a.keepsUp(p):
+		case fetchesAll || a.keepsUp(p):
 			p.admission.turnRecords = 0
 			a.setMode(p, fetching)
 		default:
 			backlogs = append(backlogs, p)
 		}
 	}
+	a.backlogs = len(backlogs) + len(a.arrivals.partitions)
 	backlogs, admittedBytes := a.admitSmallest(backlogs)
 	a.admitInTurn(backlogs, a.limit()-a.arrivals.bytes-a.sourceBytes-admittedBytes)
 	a.isValid = true
@@ -163,7 +162,7 @@ func (a *admission[R]) choosePartitions(partitions []*partition[R]) {
 // dropBursts drops the largest arrivals while all together are far beyond the limit. That happens when bursts come for
 // partitions that were fetched because they kept up.
 func (a *admission[R]) dropBursts() {
-	tolerated := a.limit() + max(a.cfg.MaxBytes/2, 2*a.maxStretchBytes)
+	tolerated := a.limit() + max(a.cfg.MaxBytes/4, a.partBytes)
 	for a.arrivals.bytes > tolerated {
 		a.refetch(a.arrivals.largest())
 	}
@@ -183,8 +182,8 @@ func (a *admission[R]) admitSmallest(backlogs []*partition[R]) (others []*partit
 	return backlogs, admittedBytes
 }
 
-// admitInTurn fetches as many backlogs as fit in freeBytes, beginning with those whose last turn is longest ago. It pauses
-// the others.
+// admitInTurn fetches as many backlogs as fit in freeBytes, and pauses the others. Those that are overdue go first, and
+// then those whose last turn is longest ago.
 func (a *admission[R]) admitInTurn(backlogs []*partition[R], freeBytes int64) {
 	a.endTurns(backlogs)
 	slices.SortStableFunc(backlogs, func(p, q *partition[R]) int {
@@ -193,12 +192,21 @@ func (a *admission[R]) admitInTurn(backlogs []*partition[R], freeBytes int64) {
 			cmp.Compare(q.admission.turnRecords, p.admission.turnRecords),
 		)
 	})
-	yieldable := a.yieldableBytes()
+	a.noteStarved(backlogs)
+	overdue, others := a.splitOverdue(backlogs)
+	freeBytes = a.admit(overdue, freeBytes, a.yieldsToOverdue)
+	a.admit(others, freeBytes, a.isStuck)
+}
+
+// admit fetches backlogs in their order until freeBytes is used up, and pauses the rest. It takes the arrivals of partitions
+// that yield, if a backlog lacks work. It returns what is left of freeBytes, which is negative if a backlog had to wait.
+func (a *admission[R]) admit(backlogs []*partition[R], freeBytes int64, yields yieldRule[R]) int64 {
+	yieldable := a.yieldableBytes(yields)
 	for _, p := range backlogs {
-		need := min(a.lagBytes(p), a.maxStretchBytes)
+		need := min(a.lagBytes(p), a.partBytes)
 		fitsOnlyIfOthersYield := freeBytes < need && need <= freeBytes+yieldable
 		if fitsOnlyIfOthersYield && a.lacksWork(p) {
-			freed := a.reclaim(need - freeBytes)
+			freed := a.reclaim(need-freeBytes, yields)
 			freeBytes += freed
 			yieldable -= freed
 		}
@@ -209,6 +217,7 @@ func (a *admission[R]) admitInTurn(backlogs []*partition[R], freeBytes int64) {
 			a.setMode(p, pausedKeeping)
 		}
 	}
+	return freeBytes
 }
 
 // endTurns sends those backlogs to the end of the line that have used up their turn, get no records, or are failing.
@@ -218,11 +227,18 @@ func (a *admission[R]) endTurns(backlogs []*partition[R]) {
 		isUsedUp := p.turns.recordTime*time.Duration(p.admission.turnRecords) > turn
 		isSilent := p.admission.mode == fetching && a.clock.now.Sub(p.admission.awaitedAt) > maxSilence
 		if isUsedUp || isSilent || p.failing > 0 {
-			p.admission.turnEnded = a.clock.nextSeq()
-			p.admission.turnRecords = 0
-			p.admission.awaitedAt = a.clock.now
+			a.endTurn(p)
+		}
+		if isSilent {
+			p.admission.starvedAt = time.Time{} // room does not help it, so it must not stay overdue
 		}
 	}
+}
+
+func (a *admission[R]) endTurn(p *partition[R]) {
+	p.admission.turnEnded = a.clock.nextSeq()
+	p.admission.turnRecords = 0
+	p.admission.awaitedAt = a.clock.now
 }
 
 // fetchTurnTime returns how much of the application's time a backlog's records may need before its turn to be fetched ends.
@@ -231,8 +247,8 @@ func (a *admission[R]) fetchTurnTime() time.Duration {
 	for _, p := range a.arrivals.partitions {
 		slowest = max(slowest, p.turns.recordTime)
 	}
-	stretchRecords := a.maxStretchBytes / max(1, a.recordSize)
-	return max(slowest*time.Duration(stretchRecords)/2, SlowCall*time.Duration(a.cfg.Concurrency))
+	partRecords := a.partBytes / max(1, a.recordSize)
+	return max(slowest*time.Duration(partRecords)/2, SlowCall*time.Duration(a.cfg.Concurrency))
 }
 
 // lag returns how many of p's offsets have not entered the buffer.
@@ -242,50 +258,6 @@ func (a *admission[R]) lagBytes(p *partition[R]) int64 { return p.lag() * a.reco
 
 // keepsUp reports whether all of p's lag would fit in the base quota.
 func (a *admission[R]) keepsUp(p *partition[R]) bool { return a.lagBytes(p) <= a.quota.base() }
-
-// lacksWork reports whether p's next records could run before those that it has.
-func (a *admission[R]) lacksWork(p *partition[R]) bool {
-	mayHaveOtherKeys := a.cfg.Ordering == ByKey && p.bytes < a.quota.base()
-	hasNoFreshRecord := len(p.queues[fresh]) == 0
-	return p.queued == 0 || mayHaveOtherKeys && hasNoFreshRecord
-}
-
-// mayYield reports whether p is stuck, and so gives up its arrivals to a partition that lacks work.
-func (a *admission[R]) mayYield(p *partition[R]) bool {
-	waitsForKeys := p.queued > 0 && (len(p.queues[fresh]) == 0 || p.lead.isHolding)
-	isStuck := p.failing > 0 || waitsForKeys && a.congestion.isStarved()
-	return p.quota.isReached && isStuck
-}
-
-// yieldableBytes returns the most that reclaim can free.
-func (a *admission[R]) yieldableBytes() (bytes int64) {
-	for _, p := range a.arrivals.partitions {
-		if a.mayYield(p) {
-			bytes += p.arrivals.bytes
-		}
-	}
-	return bytes
-}
-
-// reclaim has stuck partitions give up their arrivals until that has freed enough bytes. It returns how many.
-func (a *admission[R]) reclaim(bytes int64) (freed int64) {
-	for _, p := range a.arrivals.partitions {
-		if freed < bytes && a.mayYield(p) {
-			freed += p.arrivals.bytes
-			a.refetch(p)
-		}
-	}
-	return freed
-}
-
-// refetch drops p's arrivals, and has the source return them again once p is resumed.
-func (a *admission[R]) refetch(p *partition[R]) {
-	to := a.arrivals.drop(p)
-	p.detachAgain()
-	a.setMode(p, pausedDropping)
-	p.admission.rewinds++
-	a.emit(Rewind{To: Offset{Partition: p.id, Position: to}, Serial: p.admission.rewinds})
-}
 
 // takeNeedForEnds reports whether the next fetch must list the partitions' ends, and if so begins to count again. It must
 // once so much has arrived that partitions which were not fetched may have a backlog too.

@@ -8,10 +8,10 @@ import (
 	"github.com/stretchr/testify/assert"
 )
 
-// newCrowdedService has a broker whose response holds five partitions' records, and a buffer that holds four.
+// newCrowdedService has a broker whose response holds one partition's records, and a buffer that holds four.
 func newCrowdedService(concurrency int) *service {
 	s := newConcurrentService()
-	s.cfg.MaxBytes, s.cfg.MaxRecords, s.responseRecords = 8000*jobSize, 100, 10_000
+	s.cfg.MaxBytes, s.cfg.MaxRecords, s.responseRecords = 8000*jobSize, 100, 2000
 	s.setConcurrency(concurrency)
 	return s
 }
@@ -42,7 +42,7 @@ func TestBacklogsAreFetchedOnceAndInTurn(t *testing.T) {
 		s.run()
 		waiting := (s.cfg.MaxBytes + s.mostArrived) / jobSize
 		assert.LessOrEqual(t, s.fetched, int64(callsOf(s.tenants))+waiting, "concurrency %d", concurrency)
-		assert.LessOrEqual(t, s.mostArrived, s.responseRecords*jobSize+s.cfg.MaxBytes/4)
+		assert.LessOrEqual(t, s.mostArrived, s.cfg.MaxBytes)
 		assert.LessOrEqual(t, s.mostBytes, s.cfg.MaxBytes)
 		assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
 		assert.Greater(t, callsOf(backlogs), 54_000, "nine tenths of what is possible")
@@ -63,11 +63,11 @@ func TestFailingAndHotPartitionsGiveUpTheirPlace(t *testing.T) {
 	}
 }
 
-// Each exceeds its partition's share of the buffer, as after a restart.
+// Each exceeds its partition's share of the buffer, as after a restart. Together they fit in memory beside the large ones.
 func TestSmallBacklogsDoNotWaitForLargeOnes(t *testing.T) {
 	s := newCrowdedService(64)
 	s.addBacklogs(20, slowTenant, 100_000)
-	small := s.addBacklogs(40, slowTenant, 150)
+	small := s.addBacklogs(30, slowTenant, 150)
 	s.clock.after(5*time.Second, func() {
 		assert.Empty(t, slices.DeleteFunc(small, func(t *tenant) bool { return t.position == t.end }))
 	})
@@ -93,7 +93,7 @@ func TestBurstsOnManyPartitionsTakeBoundedMemory(t *testing.T) {
 	s.isEach = true
 	s.addHealthy(200 * time.Millisecond)
 	s.run()
-	assert.LessOrEqual(t, s.mostArrived, s.responseRecords*jobSize+s.cfg.MaxBytes*3/4)
+	assert.LessOrEqual(t, s.mostArrived, s.cfg.MaxBytes)
 	assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall)
 }
 

@@ -160,14 +160,7 @@ func (a *partitionArrivals[R]) detach(cfg *Config[R]) (bytes int64) {
 		if b.isDetached || len(b.Records) == 0 {
 			continue
 		}
-		values := make([]R, len(b.Records))
-		for i := range b.Records {
-			values[i] = b.Records[i].Value
-		}
-		for i, value := range cfg.Detach(values) {
-			b.Records[i].Value = value
-			b.Records[i].isDetached = cfg.FitsGaps == nil // otherwise detachQueued must still give it a copy of its own
-		}
+		detachFetched(cfg, b.Records)
 		b.isDetached = true
 		bytes += sizeOf(b.Records)
 	}

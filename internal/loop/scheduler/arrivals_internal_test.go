@@ -25,6 +25,7 @@ type feeder struct {
 	clock       time.Time
 	isPostponed func(*payload) bool
 	holdsCalls  bool
+	partBytes   int64 // the size of the largest span so far
 	replies     []Event
 	rewoundTo   []int64
 	copies      map[weak.Pointer[payload]]int // how many records share each allocation
@@ -93,7 +94,8 @@ type span struct {
 }
 
 func (f *feeder) feed(s span) {
-	e := Fetched[*payload]{PartsPerResponse: 1, More: s.sourceBytes > 0, HeldBytes: s.sourceBytes}
+	f.partBytes = max(f.partBytes, (s.to-s.from)*1000)
+	e := Fetched[*payload]{PartBytes: f.partBytes, More: s.sourceBytes > 0, HeldBytes: s.sourceBytes}
 	for from := s.from; from < s.to; from += 128 {
 		b := Batch[*payload]{
 			Partition: PartitionID{Index: s.partition}, End: s.logEnd,
@@ -118,7 +120,7 @@ func TestDroppedArrivalsAreFetchedAgainFromATruncation(t *testing.T) {
 
 	f.isPostponed, f.holdsCalls = func(*payload) bool { return true }, false
 	f.replies = []Event{CallDone[*payload]{Call: f.calls.running[0], Result: postponedForADay}}
-	f.post(Fetched[*payload]{PartsPerResponse: 1, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
+	f.post(Fetched[*payload]{PartBytes: f.partBytes, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
 	f.pass(2 * time.Second)
 
 	require.NotEmpty(t, f.rewoundTo)
@@ -181,7 +183,7 @@ func TestDroppedArrivalsFreeTheirMemory(t *testing.T) {
 	f.feed(span{from: 20, to: 148, logEnd: 1e6})
 	f.isPostponed, f.holdsCalls = func(r *payload) bool { return r.offset >= 50 }, false
 	f.pass(2 * time.Second)
-	f.post(Fetched[*payload]{PartsPerResponse: 1, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
+	f.post(Fetched[*payload]{PartBytes: f.partBytes, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
 	f.pass(2 * time.Second)
 	require.NotEmpty(t, f.rewoundTo)
 
@@ -197,12 +199,12 @@ func TestDroppedArrivalsFreeTheirMemory(t *testing.T) {
 
 // There is room for one backlog besides the first, and no leader responds.
 func TestBacklogsThatGetNoRecordsGiveUpTheirPlace(t *testing.T) {
-	f := newFeeder(4, 400_000)
+	f := newFeeder(4, 300_000)
 	f.holdsCalls = true
 	f.feed(span{to: 100, logEnd: 1e6})
 	f.pass(2 * time.Second)
 	f.feed(span{from: 100, to: 200, logEnd: 1e6})
-	e := Fetched[*payload]{PartsPerResponse: 1}
+	e := Fetched[*payload]{PartBytes: f.partBytes}
 	for _, p := range f.partitions {
 		e.Ends = append(e.Ends, Offset{Partition: p.id, Position: Position{Offset: 1e6}})
 	}

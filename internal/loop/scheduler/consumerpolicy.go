@@ -36,7 +36,7 @@ func (cp consumerPolicy[R]) planFetch(records int) Fetch {
 	}
 	listsEnds := s.admission.takeNeedForEnds()
 	// A poll should not span several partitions' megabytes.
-	return Fetch{Records: records, Bytes: max(1, s.cfg.MaxBytes/256), ListsEnds: listsEnds}
+	return Fetch{Records: records, Bytes: max(1, s.cfg.MaxBytes/256), ListsEnds: listsEnds, Parts: s.admission.partLimit()}
 }
 
 func (cp consumerPolicy[R]) mustCancelFetch(int) bool { return cp.s.wantsNoRecords() }
@@ -59,8 +59,11 @@ func (cp consumerPolicy[R]) placeFetched(e Fetched[R]) {
 			continue
 		}
 		s.admission.noteBatch(p, b)
+		if s.detachesEarly() {
+			detachFetched(&s.cfg, b.Records)
+		}
 		if p.exceedsQuota() || s.quota.isRationing() {
-			s.admission.measure(p, b)
+			s.admission.measure(b)
 			s.arrivals.add(p, b)
 		} else {
 			cp.take(p, b)

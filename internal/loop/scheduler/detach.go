@@ -31,12 +31,43 @@ func (p *partition[R]) detach(cfg *Config[R]) {
 	detachQueued(cfg, recs)
 }
 
-// detachAgain has the next detach copy all of p's records, because their copies share memory with those of records that have left.
+// detachAgain has the next detach copy p's last records again, because their copies share memory with those of records that
+// have left.
 func (p *partition[R]) detachAgain() {
 	p.detached = nil
+	queuedFromHere := p.queued
 	for r := p.head; r != nil; r = r.next {
-		r.isDetached = false
+		if queuedFromHere <= detachedTogether {
+			r.isDetached = false
+		}
+		if r.state == queued {
+			queuedFromHere--
+		}
 	}
+}
+
+// detachFetched copies records that have not entered the buffer, unless they are copies already.
+func detachFetched[R comparable](cfg *Config[R], recs []Record[R]) {
+	isInResponse := func(r Record[R]) bool { return !r.isDetached }
+	if !slices.ContainsFunc(recs, isInResponse) {
+		return
+	}
+	values := make([]R, len(recs))
+	for i := range recs {
+		values[i] = recs[i].Value
+	}
+	for i, value := range cfg.Detach(values) {
+		recs[i].Value = value
+		recs[i].isDetached = cfg.FitsGaps == nil // otherwise detachQueued must still give it a copy of its own
+	}
+}
+
+// detachesEarly reports whether records are copied as soon as they are fetched. A record cannot be copied once a call has it.
+// If its result then waited behind a gap, it would keep the response in memory beside the copies of all its neighbors.
+func (s *Scheduler[R]) detachesEarly() bool {
+	mayResultsWait := s.cfg.Ordering == ByKey && s.cfg.FitsGaps == nil
+	readsFarAhead := s.buffer.bytes > s.cfg.MaxBytes/16
+	return mayResultsWait && (s.congestion.isCongested || readsFarAhead)
 }
 
 // detachQueued copies those of the records that are queued in a detached partition. It skips the records of calls, whose

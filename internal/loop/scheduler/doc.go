@@ -24,9 +24,11 @@
 //     released while a transaction is open.
 //  9. A consumer group may write the next transaction's output once that of the commit in progress is
 //     written. Its offsets wait for that commit, and it is aborted unless that succeeds.
-//  10. A slow, failing or backlogged partition delays no other by more than two seconds and one call:
+//  10. A slow, failing or backlogged partition delays no other by more than two seconds and one call
+//     (a share group promises that only beside failing partitions):
 //     see turns.go, slowcalls.go, bufferquota.go, skips.go and backoff.go. Partitions with a backlog take
-//     turns, and have no such bound. A healthy partition is fetched once: see admission.go.
+//     turns. None stands still for more than five minutes, or one call per partition: see yield.go. Apart from
+//     that, a healthy partition is fetched once: see admission.go.
 //  11. A call that has succeeded is repeated only after an abort or a lost partition, or as a probe.
 //     Where that costs no speed, keys run only as far ahead as a drain can close the gaps: see keylead.go.
 //  12. Output counts toward the buffer while its call runs: see output.go.
@@ -65,13 +67,15 @@
 //   - seq: a number that grows with each record, call and failure, and so says which came first.
 //   - buffer: the records in the partitions' lists, and the output of their calls. MaxBytes limits it.
 //   - arrivals: fetched records that wait outside the buffer.
+//   - part: what one fetch response has for one partition.
+//   - yield: to give up arrivals for another partition's sake, and fetch them again later.
 //   - quota: how much of the buffer a partition may take. Each has at least the base quota.
 //   - ration: to keep fetching while congested, and hold each partition to its quota.
 //   - trim: to turn buffered records back into arrivals.
 //   - detach: to copy records, so that they keep no fetch response in memory.
 //   - fetch mode: whether the source fetches a partition: fetching, pausedKeeping or pausedDropping.
 //   - backlog: a partition that cannot finish its records soon. Any other keeps up.
-//   - turn: the time for which one backlog goes before the others, to be fetched (fetchTurnTime) or called (callTurnTime).
+//   - turn: the time for which one backlog goes before the others, to be fetched (fetchTurnTime) or called (turnLimit).
 //   - listed: describes a queued record that waits for no predecessor, and so is in one of its partition's queues:
 //     fresh, split, delayed or condemned. A parked record was taken out again, because it may not run yet.
 //   - chain: the buffered records of one key.
@@ -98,7 +102,8 @@
 // key, or none in a share group. A call takes records whose turn has come. Undoing a call follows the
 // links, so an abort repeats only the work that depended on that call.
 //
-// With [Config.BatchWait], records whose turn has come may wait for a full call: see batchwait.go.
+// With [Config.BatchWait], records whose turn has come may wait for a full call: see batchwait.go. Behind
+// a record that must wait, calls are smaller for a while: see callsize.go.
 //
 // # Held output
 //

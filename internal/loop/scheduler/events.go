@@ -103,8 +103,8 @@ type Fetched[R comparable] struct {
 	Turnover bool
 	// HeldBytes is about the size of the records that a consumer group has fetched, and not returned yet.
 	HeldBytes int64
-	// PartsPerResponse is how many partitions fit in one of its responses, if each reaches its limit.
-	PartsPerResponse int
+	// PartBytes is about the size of the records that its next response will have for a partition with a backlog.
+	PartBytes int64
 	// Ends has the offsets at which the logs of some partitions end.
 	Ends    []Offset
 	Failure *Failure

@@ -68,7 +68,7 @@ func New[R comparable](cfg Config[R]) *Scheduler[R] {
 	s.quota = quota[R]{cfg: &s.cfg, congestion: &s.congestion}
 	s.admission = admission[R]{
 		cfg: &s.cfg, clock: &s.clock, emit: s.emit,
-		arrivals: &s.arrivals, quota: &s.quota, congestion: &s.congestion,
+		buffer: &s.buffer, arrivals: &s.arrivals, quota: &s.quota, congestion: &s.congestion, turns: &s.turns,
 	}
 	s.turns = turns[R]{concurrency: cfg.Concurrency, maxRecords: cfg.MaxRecords}
 	s.peek = peek[R]{tokens: make(map[int64]uint64)}

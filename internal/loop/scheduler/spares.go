@@ -9,7 +9,7 @@ import (
 //
 // Suppose that one record fails. The broker's window fills within seconds, and when RetryFor has passed, no record is left
 // that could succeed. A loop then repeats the call of a good record. A sink cannot undo a call: the repeated one would
-// write a duplicate, or fail on a primary key. So while a search goes on, a sink holds back a few records, and runs
+// write a duplicate, or fail on a primary key. So while a search continues, a sink holds back a few records, and runs
 // one of them whenever a failing record needs a success. That call is an ordinary one, and is committed.
 //
 // A spare that fails stays a spare. If it were retried with the others, the end of an outage would use up all spares at

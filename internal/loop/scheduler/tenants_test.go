@@ -146,6 +146,8 @@ type tenant struct {
 	arrived []time.Duration // of each record, if it is healthy
 	calls   int
 
+	calledAt, standstill time.Duration // when its last call began, and the longest time between two
+
 	// These override what its trouble implies.
 	keyOf  func(int64) int64
 	timeOf func(int64) time.Duration
@@ -188,6 +190,7 @@ type service struct {
 	fetch    *scheduler.Fetch
 
 	responseRecords      int64 // 0: no limit
+	batchRecords         int64 // 0: each part is one batch
 	fetched, mostArrived int64
 
 	uncommitted               map[job]bool // their calls have succeeded
@@ -202,14 +205,16 @@ func (s *service) String() string {
 }
 
 // newConcurrentService has no tenants yet, and stops after a minute.
-func newConcurrentService() *service {
+func newConcurrentService() *service { return newServiceFor(time.Minute) }
+
+func newServiceFor(runTime time.Duration) *service {
 	s := &service{uncommitted: make(map[job]bool)}
 	s.cfg = scheduler.Config[job]{
 		Ordering: scheduler.ByKey, Key: job.key, Detach: slices.Clone[[]job], Concurrency: 64, MaxRecords: 500, MaxBytes: 64 << 20,
 		CommitWhenIdle: true, RetryFor: time.Minute, MaxBackoff: time.Second, CallTimeout: time.Minute, StopTimeout: time.Minute,
 	}
 	s.sched = scheduler.New(s.cfg)
-	s.clock.after(time.Minute, func() { s.post(scheduler.Stop{}) })
+	s.clock.after(runTime, func() { s.post(scheduler.Stop{}) })
 	return s
 }
 
@@ -227,6 +232,7 @@ func newRandomService(seed uint64) *service {
 	w.rand = rand.New(rand.NewPCG(seed, 0))
 	concurrency := pick(w, 1, 1, 4, 32)
 	s.cfg.MaxRecords, s.cfg.MaxBytes, s.isEach = pick(w, 10, 100), pick[int64](w, 2000, 8000)*jobSize, w.oneIn(2)
+	s.batchRecords = 100
 	if concurrency > 1 && w.oneIn(3) {
 		s.cfg.FitsGaps = func(scheduler.Offset) bool { return true }
 	}
@@ -303,7 +309,7 @@ func (s *service) post(e scheduler.Event) {
 }
 
 func (s *service) poll() {
-	e := scheduler.Fetched[job]{PartsPerResponse: int(cmp.Or(s.responseRecords, 100_000) / 2000)}
+	e := scheduler.Fetched[job]{PartBytes: s.partRecords() * jobSize}
 	room := min(int64(s.fetch.Records), max(1, s.fetch.Bytes/jobSize))
 	for _, t := range s.tenants {
 		if t.isPaused && !t.keeps && room > 0 {
@@ -331,11 +337,21 @@ func (s *service) poll() {
 	s.post(e)
 }
 
+// partRecords returns the most records that a response has for one partition. Like a real source, it never exceeds a quarter
+// of MaxBytes, and divides no batch.
+func (s *service) partRecords() int64 {
+	most := min(2000, s.cfg.MaxBytes/4/jobSize)
+	if s.batchRecords == 0 || s.fetch.Parts.Bytes == 0 {
+		return most
+	}
+	return min(most, max(s.batchRecords, s.fetch.Parts.Bytes/jobSize))
+}
+
 // respond is the broker's next response. As in a fetch session, the partitions that get records go last in the next.
 func (s *service) respond() {
 	room := cmp.Or(s.responseRecords, math.MaxInt64)
 	for _, t := range slices.SortedStableFunc(slices.Values(s.tenants), func(t, u *tenant) int { return cmp.Compare(t.servedAt, u.servedAt) }) {
-		if n := min(t.end-t.position, 2000, room); !t.isPaused && n > 0 {
+		if n := min(t.end-t.position, s.partRecords(), room); !t.isPaused && n > 0 {
 			s.fetched, room = s.fetched+n, room-n
 			t.buffered, t.servedAt = t.position+n, s.fetched
 		}
@@ -351,6 +367,8 @@ func (s *service) call(c *scheduler.Call[job]) {
 			continue
 		}
 		j.calls++
+		j.standstill = max(j.standstill, s.clock.now-j.calledAt)
+		j.calledAt = s.clock.now
 		took += s.timeOf(j)
 		failsByChance := j.trouble == flakyTenant && (s.isEach || len(c.Records) == 1) && s.clock.oneIn(50)
 		if j.trouble == failingTenant || failsByChance || j.fails != nil && j.fails(j.offset) {

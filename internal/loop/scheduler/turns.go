@@ -63,9 +63,23 @@ type partitionTurns struct {
 	hasFailed  bool           // its last call has failed, not counting failed calls of several partitions
 }
 
-// callTurnTime is how much time a partition's calls may use before its turn ends. With one call per turn, a partition whose
-// calls take a millisecond would get no more calls than one whose calls take a second.
+// callTurnTime is the usual length of a turn. With one call per turn, a partition whose calls take a millisecond would get no
+// more calls than one whose calls take a second.
 const callTurnTime = 250 * time.Millisecond
+
+// longestTurn returns about how long the longest turn takes, since no turn ends during a call.
+func (t *turns[R]) longestTurn() time.Duration { return max(callTurnTime, t.slow.took) }
+
+// timeOfTurns returns about how long it can take until each of n partitions has had a turn.
+func (t *turns[R]) timeOfTurns(n int) time.Duration {
+	return t.longestTurn() * time.Duration(n) / time.Duration(t.concurrency)
+}
+
+// turnLimit returns how much time a partition's calls may use before its turn ends. A quick partition gets as much as a
+// slow one takes, unless the turns of all partitions would then outlast maxStandstill.
+func (t *turns[R]) turnLimit(partitions int) time.Duration {
+	return min(t.longestTurn(), maxStandstill*time.Duration(t.concurrency)/time.Duration(max(1, partitions)))
+}
 
 // setCongested turns the ranking on or off after a check for congestion, and ranks all partitions again.
 func (t *turns[R]) setCongested(isCongested bool, partitions []*partition[R]) {
@@ -81,9 +95,12 @@ func (t *turns[R]) setCongested(isCongested bool, partitions []*partition[R]) {
 	}
 }
 
-// beginWait puts p at the end of the rotation. Call it when p is about to get its first queued record.
+// beginWait puts p at the end of the rotation. A partition with lag keeps its place, since it may have been waiting for a
+// fetch. Call it when p is about to get its first queued record.
 func (t *turns[R]) beginWait(p *partition[R]) {
-	p.turns.turn = t.ended
+	if p.lag() == 0 {
+		p.turns.turn = t.ended
+	}
 	p.turns.batches = 0
 }
 
@@ -244,13 +261,29 @@ func (t *turns[R]) charge(c *Call[R], now time.Time, partitions []*partition[R])
 		}
 		return // it is not known yet whose failure this is
 	}
-	var last *partition[R]
+	took := now.Sub(c.Began)
+	mean := max(1, took/time.Duration(max(1, len(c.records))))
+	expectedOf := func(r *Record[R]) time.Duration { return cmp.Or(r.partition.turns.recordTime, mean) }
+	var expected time.Duration
 	for _, r := range c.records {
-		if r.partition != last {
-			last = r.partition
-			t.chargeTo(last, c, now, partitions)
-		}
+		expected += expectedOf(r)
 	}
+	// Only the whole call is timed, so its time is divided in the proportion of the partitions' known speeds.
+	for rest := c.records; len(rest) > 0; {
+		n := countSamePartition(rest)
+		fraction := float64(n) * float64(expectedOf(rest[0])) / float64(expected)
+		own := timing{records: n, took: time.Duration(fraction * float64(took))}
+		t.chargeTo(rest[0].partition, own, c, now, partitions)
+		rest = rest[n:]
+	}
+}
+
+// countSamePartition returns how many records at the start of recs have the partition of the first.
+func countSamePartition[R comparable](recs []*Record[R]) (n int) {
+	for n < len(recs) && recs[n].partition == recs[0].partition {
+		n++
+	}
+	return n
 }
 
 // isMixed reports whether the call's first and last records are from different partitions.
@@ -259,8 +292,8 @@ func (c *Call[R]) isMixed() bool {
 	return n > 1 && c.records[0].partition != c.records[n-1].partition
 }
 
-// chargeTo learns p's speed from a call that had some of its records, and ends p's turn if that is over.
-func (t *turns[R]) chargeTo(p *partition[R], c *Call[R], now time.Time, partitions []*partition[R]) {
+// chargeTo learns p's speed from its own part of a call, and ends p's turn if that is over.
+func (t *turns[R]) chargeTo(p *partition[R], own timing, c *Call[R], now time.Time, partitions []*partition[R]) {
 	took := now.Sub(c.Began)
 	wasUndone := c.state == callFinished
 	hasOlderFresh := len(p.queues[fresh]) > 0 && p.queues[fresh][0].seq < c.seq
@@ -279,11 +312,12 @@ func (t *turns[R]) chargeTo(p *partition[R], c *Call[R], now time.Time, partitio
 	// A slow call of several partitions is blamed only on those that it has not finished.
 	isBlamed := !c.isMixed() || hasMore || took < callTurnTime
 	if isBlamed && !wasUndone {
-		p.turns.recordTime = average(p.turns.recordTime, took/time.Duration(len(c.records)))
+		p.turns.recordTime = average(p.turns.recordTime, own.took/time.Duration(own.records))
 	}
-	p.turns.used += took
-	isUsedUp := p.turns.used >= callTurnTime
-	if !hasMore || isUsedUp || p.turns.hasFailed {
+	p.turns.used += own.took
+	isUsedUp := p.turns.used >= t.turnLimit(len(partitions))
+	hasCaughtUp := !hasMore && p.lag() == 0
+	if hasCaughtUp || isUsedUp || p.turns.hasFailed {
 		t.end(p)
 	}
 	t.update(p)

@@ -10,11 +10,14 @@ func flowMutant(name, test, file, old, replacement string) Mutant {
 func init() {
 	const (
 		congestion, admission, quota, policy = "congestion.go", "admission.go", "bufferquota.go", "consumerpolicy.go"
-		turns, slowCalls, keyLead            = "turns.go", "slowcalls.go", "keylead.go"
+		turns, slowCalls, keyLead, yield     = "turns.go", "slowcalls.go", "keylead.go", "yield.go"
 
 		loop, scorecard = "txnloop", "txnloop/internal/scorecard"
 
 		onceTest, yieldTest = "TestBacklogsAreFetchedOnceAndInTurn", "TestFailingAndHotPartitionsGiveUpTheirPlace"
+		standstillTest      = "TestNoBacklogStandsStillForFiveMinutes"
+		ownTimeTest         = "TestQuickBacklogIsChargedOnlyItsOwnTime"
+		heapTest            = "TestLiveHeapStaysWithinTheDocumentedLimit"
 		burstsTest          = "TestBurstsOnManyPartitionsTakeBoundedMemory"
 		freedTest           = "TestDroppedArrivalsFreeTheirMemory"
 		slowTopicTest       = "TestTopicThatTurnsSlowDelaysNoOtherTopic"
@@ -39,15 +42,25 @@ func init() {
 			admission, "turnRecords) > turn", "turnRecords) > 0*turn"),
 		flowMutant("flow/backlog-that-gets-no-records-keeps-its-turn-to-fetch", "TestBacklogsThatGetNoRecordsGiveUpTheirPlace",
 			admission, "isSilent := p", "isSilent := false && p"),
-		flowMutant("flow/failing-partition-never-gives-up-fetched-records", yieldTest, admission, "isStuck := p.failing > 0 ||", "isStuck :="),
+		flowMutant("flow/failing-partition-never-gives-up-fetched-records", yieldTest, yield, "isStuck := p.failing > 0 ||", "isStuck :="),
 		flowMutant("flow/partition-stuck-on-a-hot-key-never-gives-up-fetched-records", yieldTest,
-			admission, "a.congestion.isStarved()", "false"),
+			yield, "a.congestion.isStarved()", "false"),
 		flowMutant("flow/keeps-fetched-bursts-beyond-the-memory-limit", burstsTest,
 			admission, "for a.arrivals.bytes > tolerated", "for false && a.arrivals.bytes > tolerated"),
-		flowMutant("flow/shared-copies-keep-dropped-records-in-memory", freedTest, admission, "\tp.detachAgain()\n", ""),
+		flowMutant("flow/shared-copies-keep-dropped-records-in-memory", freedTest, yield, "\tp.detachAgain()\n", ""),
 		flowMutant("flow/batch-array-keeps-dropped-records-in-memory", freedTest, "arrivals.go", "clear(b.Records)", ""),
 		flowMutant("flow/never-lists-end-offsets-to-find-unfetched-backlogs", onceTest,
 			admission, "isNeeded := a.unlistedBytes", "isNeeded := false && a.unlistedBytes"),
+
+		// How much a backlog gets, and how long it waits: admission.go and yield.go.
+		flowMutant("flow/size/parts-never-shrink", "TestSmallPartsLetAllBacklogsRunWithoutFetchingAgain", admission, "if a.backlogs == 0", "if true"),
+		flowMutant("flow/size/no-backlog-is-ever-overdue", standstillTest, yield, "if isStarved &&", "if false && isStarved &&"),
+		flowMutant("flow/size/every-backlog-is-overdue", "TestBacklogsThatWaitLessAreFetchedOnce", yield, ">= patience", ">= 0*patience"),
+		flowMutant("flow/size/overdue-backlog-ignores-the-turns-before-its-own", standstillTest, yield, " - a.turns.timeOfTurns(len(backlogs))", ""),
+		flowMutant("flow/size/backlog-loses-its-place-while-it-is-fetched", ownTimeTest, turns, "if p.lag() == 0", "if true"),
+		flowMutant("flow/size/turn-is-charged-the-whole-of-a-mixed-call", ownTimeTest, turns, "used += own.took", "used += took"),
+		flowMutant("flow/size/quick-backlog-gets-shorter-turns", ownTimeTest, turns, "min(t.longestTurn(),", "min(callTurnTime,"),
+		flowMutant("flow/size/results-keep-their-responses-in-memory", heapTest, policy, "if s.detachesEarly()", "if false").in(scorecard),
 
 		// How the buffer is divided: bufferquota.go.
 		flowMutant("flow/partition-with-enough-work-keeps-filling-the-buffer", "TestBusyPartitionKeepsUpBesideABacklogAndManyIdleOnes",
@@ -66,7 +79,7 @@ func init() {
 		flowMutant("flow/trickling-partition-does-not-go-before-bursts", "TestPartitionWhoseRecordsTrickleInGoesBeforeBursts",
 			turns, "p.queued / max(1, p.turns.batches)", "p.queued"),
 		flowMutant("flow/trusts-the-other-partitions-of-a-topic-that-turns-slow", slowTopicTest, turns, "t.doubtTopic(p, partitions)", ""),
-		flowMutant("flow/backlog-loses-its-turn-after-every-call", "TestBacklogsShareTimeRatherThanCalls", turns, "p.turns.used >= callTurnTime", "true"),
+		flowMutant("flow/backlog-loses-its-turn-after-every-call", "TestBacklogsShareTimeRatherThanCalls", turns, "p.turns.used >= t.turnLimit(len(partitions))", "true"),
 		flowMutant("flow/slow-backlog-can-take-all-concurrent-calls", "TestBacklogsShareTheConcurrentCalls", turns, "*perCall", "*perCall*0"),
 		flowMutant("flow/backlog-starves-behind-partitions-that-keep-up", "TestBacklogGetsCallsBesidePartitionsThatTakeAllTime",
 			turns, "now.Sub(t.rotatedAt) <= SlowCall", "true"),

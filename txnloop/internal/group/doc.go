@@ -10,8 +10,8 @@
 //     is known until it is revoked or lost.
 //
 // An assignment begins in membership.go and start.go, which has resolve.go and bytime.go find its first offset.
-// poll.go reads its records, and acknowledge.go commits its offsets. Meanwhile, health.go checks every few
-// seconds whether something keeps the member from fetching.
+// poll.go reads its records, in responses that fetchsizer.go limits, and acknowledge.go commits its offsets.
+// Meanwhile, health.go checks every few seconds whether something keeps the member from fetching.
 //
 // The package uses these words:
 //

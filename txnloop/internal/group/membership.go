@@ -33,7 +33,8 @@ type membership struct {
 	ctx     context.Context
 	abandon context.CancelFunc
 
-	fetchWatch fetchWatch // has a lock of its own
+	fetchWatch fetchWatch  // has a lock of its own
+	sizer      *fetchSizer // has a lock of its own
 
 	owned ownership
 	// knownIDs has the topic IDs that cl has seen. kgo keeps using a topic's first ID after it is recreated.
@@ -59,6 +60,7 @@ func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 		health:     health{joiningSince: time.Now(), starting: make(map[partitionKey]time.Time)},
 		ready:      make(chan struct{}),
 		fetchWatch: fetchWatch{brokers: make(map[int32]brokerFetches)},
+		sizer:      newFetchSizer(s.cfg.MaxBufferedBytes),
 		owned:      ownership{partitions: make(map[partitionKey]*assignment)},
 		knownIDs:   make(map[string][16]byte),
 		mustLeave:  make(chan struct{}),
@@ -85,9 +87,7 @@ func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 	defer close(ms.ready)
 	instanceID, _ := cl.OptValue(kgo.InstanceID).(string)
 	balancers, _ := cl.OptValue(kgo.Balancers).([]kgo.GroupBalancer)
-	responseBytes, _ := cl.OptValue(kgo.FetchMaxBytes).(int32)
-	partBytes, _ := cl.OptValue(kgo.FetchMaxPartitionBytes).(int32)
-	ms.partsPerResponse = int(responseBytes / max(1, partBytes))
+	ms.sizer.control(cl)
 	s.update(func() {
 		ms.cl = cl
 		ms.closeClient = closeClient
@@ -112,9 +112,17 @@ func (h hooks) OnBrokerWrite(broker kgo.BrokerMetadata, key int16, _ int, _, _ t
 	}
 }
 
-// OnBrokerE2E notices whether fetches are empty.
+// OnBrokerE2E notices whether fetches are empty, and how large they are.
 func (h hooks) OnBrokerE2E(broker kgo.BrokerMetadata, key int16, e2e kgo.BrokerE2E) {
 	h.ms.fetchWatch.noteResponse(broker.NodeID, kmsg.Key(key), e2e)
+	if key == int16(kmsg.Fetch) {
+		h.ms.sizer.noteResponse(broker.NodeID, int64(e2e.BytesRead))
+	}
+}
+
+// OnFetchBatchRead notices how much memory a batch decodes to.
+func (h hooks) OnFetchBatchRead(_ kgo.BrokerMetadata, _ string, _ int32, batch kgo.FetchBatchMetrics) {
+	h.ms.sizer.noteBatch(batch)
 }
 
 // OnGroupManageError reports an error even while the member does not poll.

@@ -24,8 +24,6 @@ type polling struct {
 	// lookup under Source.mu for each record.
 	lastBuffered atomic.Pointer[assignment]
 
-	partsPerResponse int // how many full parts fit in a fetch response; it never changes
-
 	// Only Poll uses these.
 	recordSize    int64 // the average size of the records in the last poll that had any; 0 before that
 	untilTurnover int64 // how many of the records that kgo held at the last turnover are still to be polled
@@ -43,6 +41,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	defer interrupt()
 	defer context.AfterFunc(ctx, interrupt)()
 	defer ms.cl.AllowRebalance()
+	ms.sizer.setPartLimit(f.Parts)
 	ms.beginPoll(interrupt)
 	if f.ListsEnds {
 		ms.listEnds(pollCtx)
@@ -50,11 +49,12 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	fetches := ms.pollUpTo(pollCtx, f)
 	result, failures := ms.take(fetches)
 	ms.seekOverFinished(fetches)
+	ms.sizer.noteOverhead(result.Batches)
 
 	buffered := ms.cl.BufferedFetchRecords()
 	result.Ends = ms.takeEnds()
 	result.HeldBytes = buffered * ms.recordSize
-	result.PartsPerResponse = ms.partsPerResponse
+	result.PartBytes = ms.sizer.expectedPart()
 	result.More = buffered > 0
 	result.Turnover = ms.countTowardTurnover(int64(fetches.NumRecords()), buffered)
 	return result, ms.handlePollFailures(pollCtx, failures)

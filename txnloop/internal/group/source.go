@@ -46,6 +46,8 @@ type Config struct {
 	IDPrefix string
 	// HandlerTimeout is how long a call may run. The source only warns if that exceeds the session timeout.
 	HandlerTimeout time.Duration
+	// MaxBufferedBytes is the size of the member's buffer, by which the source sizes its fetches.
+	MaxBufferedBytes int64
 	// WritesGaps is set if the scheduler uses [Source.FitsGaps].
 	WritesGaps bool
 	// Changelog is the topic of the loop's table, or empty. With a table, partitions begin paused, and their

@@ -35,7 +35,7 @@ var workloads = []workload{
 
 	// Backlogs of which one fetch decodes to much memory, or to much work.
 	{name: "small-records-p12", isBatch: true, batchBytes: 64 << 10, tenants: []tenant{{partitions: 12, records: 72_000, size: 50, compresses: true, call: ms}}},
-	{name: "slow-p48", tenants: []tenant{{partitions: 48, records: 1920, size: 8000, compresses: true, call: 600 * ms}}},
+	{name: "slow-p48", tenants: []tenant{{partitions: 48, records: 1920, size: 8000, compresses: true, call: 600 * ms, every: 30 * ms}}},
 	{name: "one-key-p100-c128", concurrency: 128, batchBytes: 64 << 10, tenants: []tenant{{partitions: 100, records: 30_000, size: 1000, compresses: true, keys: oneKey, call: 400 * ms}}},
 
 	// Share groups.
