@@ -50,6 +50,9 @@ type Config[R comparable] struct {
 	Concurrency int
 	// MaxRecords limits a call and a fetch.
 	MaxRecords int
+	// StopsAtRecord means that the application takes a call's records one by one, and stops at the first that must
+	// wait: see [callSize].
+	StopsAtRecord bool
 	// BatchWait, if set, is how long records wait for a call of MaxRecords. It requires a Concurrency of 1
 	// and CommitWhenIdle, and in a share group [LocksLeft].
 	BatchWait time.Duration

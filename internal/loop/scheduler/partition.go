@@ -17,6 +17,7 @@ type partition[R comparable] struct {
 	gaps     gaps
 	lead     keyLead[R]
 	deadKeys deadKeys
+	callSize callSize
 
 	id         PartitionID
 	head, tail *Record[R]            // the ends of the list of buffered records
@@ -40,6 +41,7 @@ type partition[R comparable] struct {
 	isRestoring bool // the partition waits for [Restored]
 	revoking    bool // a rebalance waits for the partition's drain
 
+	newestSeq uint64 // the seq of the last record that has entered the buffer, even if that has left again
 	drainUpTo uint64 // during a drain, only records before this seq may start
 	overtaken uint64 // the seq of the furthest record that has succeeded as a probe before its turn
 	removed   int    // how many records were removed since the last tidy
@@ -78,6 +80,7 @@ func (s *Scheduler[R]) enqueue(p *partition[R], r *Record[R]) {
 		p.tail.next = r
 	}
 	p.tail = r
+	p.newestSeq = r.seq
 	p.records++
 	p.bytes += int64(r.Size)
 	s.buffer.addInput(int64(r.Size))

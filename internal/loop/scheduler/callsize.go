@@ -1,0 +1,44 @@
+package scheduler
+
+// callSize keeps the calls of a partition small while the application keeps stopping at its records.
+//
+// Suppose that a retry topic has 500 buffered records, which become due one at a time. Each call would get copies of all
+// 500, and stop at the first. So once a record is postponed or has a RetryAfter, a call ends minCallSize records after it
+// reaches that partition. Each processed record allows one more. Successful calls thus double in size, and the wasted copies
+// are proportional to the work that was done.
+//
+// One size for the whole member was rejected, because a healthy partition would keep restoring it. The size applies only
+// with [Config.StopsAtRecord], since an application that takes batches may depend on full ones.
+type callSize struct {
+	records int // the most records that a call takes from the partition's first one on; 0 means no limit
+}
+
+const minCallSize = 4
+
+func (cs *callSize) shrink() { cs.records = minCallSize }
+
+// grow allows one more record, and lifts the limit at maxRecords.
+func (cs *callSize) grow(maxRecords int) {
+	if cs.records == 0 {
+		return
+	}
+	cs.records++
+	if cs.records >= maxRecords {
+		cs.records = 0
+	}
+}
+
+// lower returns the limit of a call that has taken some records, and continues with this partition.
+func (cs *callSize) lower(limit, taken int) int {
+	if cs.records == 0 {
+		return limit
+	}
+	return min(limit, taken+cs.records)
+}
+
+// shrinkCalls makes the next calls of p small, because the application has asked one of its records to wait.
+func (s *Scheduler[R]) shrinkCalls(p *partition[R]) {
+	if s.cfg.StopsAtRecord {
+		p.callSize.shrink()
+	}
+}
