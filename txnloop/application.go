@@ -105,6 +105,7 @@ func (a *application[R]) configureScheduler(sched *scheduler.Config[R]) {
 
 	sched.Concurrency = cfg.concurrency
 	sched.MaxRecords = cfg.maxRecords
+	sched.StopsAtRecord = a.l.mayLeave
 	sched.MaxBytes = cfg.maxBufferedBytes
 	sched.BatchWait = cfg.batchWait
 	sched.CommitWhenIdle = true

@@ -132,6 +132,7 @@ func (s *Scheduler[R]) markProcessed(c *Call[R]) {
 	for _, r := range c.records {
 		r.state = processed
 		r.partition.gaps.noteResult()
+		r.partition.callSize.grow(s.cfg.MaxRecords)
 		if r.chain != nil {
 			r.chain.continueAt(r.place + 1)
 		}

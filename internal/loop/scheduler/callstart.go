@@ -155,12 +155,13 @@ func (s *Scheduler[R]) tagOf(r *Record[R]) *retry[R] {
 
 // takeFresh returns a call of first, and of the fresh records whose turns follow.
 func (s *Scheduler[R]) takeFresh(first *Record[R], limit int) *Call[R] {
-	recs := make([]*Record[R], 0, min(limit, s.queued))
 	first, isRotation := s.turns.rotate(first, s.clock.now, s.firstRunnable)
+	recs := make([]*Record[R], 0, min(first.partition.callSize.lower(limit, 0), s.queued))
 	var ends, isShort bool
 	var work time.Duration // how long recs will take
 	for r := first; r != nil && !ends; {
 		before := len(recs)
+		limit = r.partition.callSize.lower(limit, before)
 		recs = s.appendRun(recs, r, limit)
 		if len(recs) == limit {
 			break

@@ -44,6 +44,7 @@ func (s *Scheduler[R]) postpone(recs []*Record[R], res *Result[R]) {
 	if i := slices.IndexFunc(recs, func(r *Record[R]) bool { return r.Value == res.Culprit }); i >= 0 {
 		recs = recs[i : i+1]
 	}
+	s.shrinkCalls(recs[0].partition)
 	g := retry[R]{since: s.clock.now}
 	if old := recs[0].retry; old != nil {
 		g = *old

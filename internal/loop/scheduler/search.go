@@ -75,6 +75,9 @@ func (s *Scheduler[R]) clearBystanders(recs []*Record[R], culprit int, g retry[R
 // failure before this one.
 func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previousFailure uint64, c *Call[R], f Failure) {
 	s.chargeFailure(r)
+	if g.hasRetryAfter(s.clock.now) {
+		s.shrinkCalls(r.partition)
+	}
 	if g.outputRejected {
 		s.turns.chargeRejection(r.partition)
 	}
