@@ -30,9 +30,10 @@ type source struct {
 
 	lookups backlogLookups
 
-	healthMu    sync.Mutex // guards what follows
-	problem     error      // the last health check's error, if the check before it failed too
-	unreachable bool       // problem is that the cluster cannot be reached
+	healthMu     sync.Mutex // guards what follows
+	problem      error      // the last health check's error, if the check before it failed too
+	unreachable  bool       // problem is that the cluster cannot be reached
+	postponedErr error      // names a postponed record that blocks its partition, or is nil
 }
 
 var (
@@ -52,6 +53,9 @@ func (s *source) Run(ctx context.Context, _ func(scheduler.Event)) {
 	}
 	if s.cfg.ForLoop {
 		background.Go(func() { s.watchHealth(running) })
+	}
+	if s.cfg.Postponements != nil {
+		background.Go(func() { s.watchPostponements(running) })
 	}
 	if s.cfg.FindsDropped {
 		background.Go(func() { s.txns.finder().run(running) })

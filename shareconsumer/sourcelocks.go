@@ -152,7 +152,8 @@ func (s *source) groupSetting(ctx context.Context, key string) (value int64, res
 }
 
 const (
-	defaultWindow = 2000 // Kafka's default for share.partition.max.record.locks
+	windowSetting = "share.partition.max.record.locks"
+	defaultWindow = 2000 // Kafka's default for windowSetting
 	peekInterval  = 10 * time.Second
 	peekTimeout   = 2 * time.Second
 	peekRecords   = 500
@@ -168,7 +169,7 @@ func (s *source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Pee
 	s.peekedAt = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
-	window, _ := s.groupSetting(ctx, "share.partition.max.record.locks")
+	window, _ := s.groupSetting(ctx, windowSetting)
 	at := behind.Offset + cmp.Or(window, defaultWindow)
 	cl, err := kgo.NewClient(append(transport.Settings(s.cfg.Client.KgoClient()),
 		kgo.WithContext(ctx), kgo.DisableClientMetrics(), kgo.DisableFetchSessions(), kgo.FetchIsolationLevel(kgo.ReadCommitted()),

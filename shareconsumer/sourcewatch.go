@@ -269,7 +269,7 @@ func (s *source) awaitedClaim() error {
 // Their end offsets are unknown, and given as -1.
 func (s *source) Health() member.Health {
 	s.healthMu.Lock()
-	h := member.Health{Joined: !s.unreachable, Err: s.problem, Ends: make(map[scheduler.PartitionID]int64)}
+	h := member.Health{Joined: !s.unreachable, Err: s.problem, PostponedErr: s.postponedErr, Ends: make(map[scheduler.PartitionID]int64)}
 	s.healthMu.Unlock()
 	s.proto.mu.Lock()
 	defer s.proto.mu.Unlock()

@@ -32,6 +32,8 @@ type application[R comparable] struct {
 	txns        *looptxn.Transactions
 	turn        chan struct{} // if set, each call holds it: see group.Config.Turn
 
+	member *member.Member[R] // nil until run
+
 	handlerTime   atomic.Int64 // the nanoseconds spent in the handler since the last commit
 	deniedCommits atomic.Int64 // how many commits lacked an ACL for their output, since the last that accepted a record
 }
@@ -93,6 +95,7 @@ func (a *application[R]) run(
 		IsPaused:            a.l.paused.Load,
 		OnGapsLimitSpeed:    a.adviseCommitPastGaps,
 	})
+	a.member = m
 	a.l.members.add(m)
 	return m.Run()
 }

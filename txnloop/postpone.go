@@ -16,8 +16,19 @@ import (
 //
 // The loop waits at least 10 ms. If d is zero or negative, that doubles with each postponement up to a
 // second. After a rebalance or restart the handler gets the record immediately, so compute d from the
-// record, for example from its timestamp. A share group's record stays locked meanwhile, which requires
-// brokers that renew locks.
+// record, for example from its timestamp.
+//
+// # Share groups
+//
+// Use a [ConsumerGroup] for delays beyond a share group's lock duration, 30 s by default. A share group's
+// record stays locked while it waits, which requires brokers that renew locks. Two of Kafka's limits then
+// apply, and the loop does report those:
+//
+//   - Each restart of the member, even a clean one, increments the record's delivery count. By default,
+//     five restarts send it to [DeadLetters] before it is due, or end Run if there is no such topic. The
+//     loop logs a warning for the first record that is postponed beyond the lock duration.
+//   - The group gets no record that is more than 2,000 offsets, by default, past the postponed one. If
+//     such records exist and the partition has stood still for about 40 s, [Status.Err] says so.
 func Postpone(d time.Duration) error { return postponeError{d} }
 
 // postponeError is comparable, so that a test can check the delay with errors.Is.

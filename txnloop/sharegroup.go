@@ -4,6 +4,8 @@ import (
 	"errors"
 	"regexp"
 	"slices"
+	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -67,6 +69,8 @@ type shareGroup struct {
 	l       *Loop
 	pattern *regexp.Regexp      // selects the topics; nil if they were named
 	opts    []shareconsumer.Opt // the options of each member's consumer
+
+	hasWarnedOfPostponement atomic.Bool
 }
 
 // configure builds the options of the members' consumers, and validates them with a consumer that it closes unused.
@@ -106,6 +110,9 @@ func (g *shareGroup) run(contexts *member.Contexts, number int) error {
 		AbortsLeftovers: number == 0,
 		MaxBackoff:      maxBackoff,
 		Report:          app.Failed,
+
+		Postponements:      func() scheduler.Postponements { return app.member.Postponements() },
+		OnLongPostponement: func(delay, lockDuration time.Duration) { g.warnOfPostponement(number, delay, lockDuration) },
 	})
 	// The dead-letter topic is checked even after an error, so that Run names both problems, but not the same one twice.
 	if _, isOfDeadLetters := errors.AsType[*member.DeadLetterError](err); !isOfDeadLetters {
@@ -127,4 +134,16 @@ func (g *shareGroup) run(contexts *member.Contexts, number int) error {
 	}
 	sched := scheduler.Config[*shareconsumer.Record]{Ordering: scheduler.Unordered, CommitRecords: maxPendingLocks}
 	return app.run(sched, src, src.Acknowledge)
+}
+
+// warnOfPostponement logs what a long postponement risks, once for the loop. Otherwise the first sign would be a rollout
+// that dead-letters records which never failed.
+func (g *shareGroup) warnOfPostponement(number int, delay, lockDuration time.Duration) {
+	hasWarned := g.hasWarnedOfPostponement.Swap(true)
+	if hasWarned {
+		return
+	}
+	g.l.log(kgo.LogLevelWarn, number, "a record is postponed for longer than the share group's lock duration; each restart increments its delivery count, "+
+		"so it can reach the delivery limit before it is due; use a consumer group for long delays",
+		"delay", delay, "lock_duration", lockDuration)
 }

@@ -26,6 +26,7 @@ type Status struct {
 	// Err is why some work is not progressing, or nil if the loop is healthy or idle. It shows a failing
 	// record immediately, as a [*RecordError], and a problem with the cluster within 15 s. An open
 	// transaction in a consumer group's input shows once it has held back a partition for about 40 s.
+	// So does a postponed record that blocks a share group's partition: see [Postpone].
 	// After Run has returned, it is Run's error.
 	Err error `json:"err"`
 	// Stuck is true while a call of the handler is still running 10 s after [HandlerTimeout] canceled
@@ -112,10 +113,12 @@ func (l *Loop) Status() Status {
 	st.Ready = isComplete
 	st.Paused = l.paused.Load()
 	partitions := make(map[scheduler.PartitionID]PartitionStatus)
+	var postponedErr error
 	for _, m := range started {
 		sched, health := m.Status()
 		st.Ready = st.Ready && health.Joined
 		st.Err = cmp.Or(st.Err, health.Err, sched.Err)
+		postponedErr = cmp.Or(postponedErr, health.PostponedErr)
 		st.Stuck = st.Stuck || sched.Stuck
 		st.LastCommit = later(st.LastCommit, sched.LastCommit)
 		st.Running += sched.Running
@@ -123,6 +126,7 @@ func (l *Loop) Status() Status {
 		tableErr := addTables(partitions, health.Tables)
 		st.Err = cmp.Or(st.Err, tableErr)
 	}
+	st.Err = cmp.Or(st.Err, postponedErr)
 	st.Partitions = slices.SortedFunc(maps.Values(partitions), func(a, b PartitionStatus) int {
 		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 	})

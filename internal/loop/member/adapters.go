@@ -37,6 +37,9 @@ type Health struct {
 	Joined bool
 	// Err is why some records cannot be fetched.
 	Err error
+	// PostponedErr names a postponed record that blocks a share group's partition. It can last for hours, so it is kept
+	// apart from Err, where it would hide failing records.
+	PostponedErr error
 	// Ends has the end offset of each assigned partition, or -1. The Epoch of a key is 0.
 	Ends map[scheduler.PartitionID]int64
 	// Tables has the state of each partition's table, if there is one. The member adds it.

@@ -134,3 +134,10 @@ func (m *Member[R]) surrender(recs []R) {
 	}
 	m.locks.Release(ctx, released)
 }
+
+// Postponements returns a snapshot of the postponed records. It waits for no I/O.
+func (m *Member[R]) Postponements() scheduler.Postponements {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.sched.Postponements()
+}

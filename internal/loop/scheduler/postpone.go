@@ -58,6 +58,11 @@ func (s *Scheduler[R]) postpone(recs []*Record[R], res *Result[R]) {
 	}
 	g.due = s.clock.now.Add(delay)
 	g.notBefore = g.due
+	total := delay
+	if g.isOnlyPostponed() {
+		total = g.due.Sub(g.since)
+	}
+	s.retries.notePostponement(total)
 	s.newRetriesAt(g.cuts(recs), recs, g)
 }
 
@@ -99,3 +104,36 @@ func (s *Scheduler[R]) isFullOfPostponed(p *partition[R]) bool {
 // isOnlyPostponement reports whether a call has processed nothing because of a postponement. Its speed
 // says nothing about how many records a share group should lock.
 func (r *Result[R]) isOnlyPostponement() bool { return r.Undo && r.Mark.Verdict == Postponed }
+
+// Postponements is what a share group's source needs to tell whether postponed records run into Kafka's limits.
+type Postponements struct {
+	// Longest is the longest time for which any record has been postponed so far. Consecutive postponements add up.
+	Longest time.Duration
+	// Idle has the partitions in which the member holds only postponed records. It is empty during a pause.
+	Idle []IdlePartition
+}
+
+// IdlePartition is a partition in which the member holds only postponed records. The value changes when the oldest of
+// them is finished, and when the member receives another record.
+type IdlePartition struct {
+	Partition PartitionID
+	// Oldest is the lowest offset of the postponed records.
+	Oldest int64
+
+	newestSeq uint64 // makes the value differ once the member has received another record
+}
+
+// Postponements returns a snapshot of the postponed records.
+func (s *Scheduler[R]) Postponements() Postponements {
+	all := Postponements{Longest: s.retries.longestPostponement}
+	if s.pause.isActive {
+		return all
+	}
+	for _, p := range s.partitions {
+		if p.postponed > 0 && p.postponed == p.records {
+			oldest, _ := s.oldestOf(p)
+			all.Idle = append(all.Idle, IdlePartition{Partition: p.id, Oldest: oldest.Offset, newestSeq: p.newestSeq})
+		}
+	}
+	return all
+}

@@ -53,6 +53,8 @@ type retries[R comparable] struct {
 
 	newlyFailing   int       // how many partitions have begun to fail since the last success
 	retriedEarlyAt time.Time // when retryEarly last ended backoffs
+
+	longestPostponement time.Duration // see [Postponements.Longest]
 }
 
 // add keeps a new retry, and now and then forgets those without records.
@@ -95,6 +97,10 @@ func (rs *retries[R]) noteNewlyFailing() { rs.newlyFailing++ }
 func (rs *retries[R]) noteSuccess() { rs.newlyFailing = 0 }
 
 func (rs *retries[R]) noteEarlyRetry(now time.Time) { rs.retriedEarlyAt = now }
+
+func (rs *retries[R]) notePostponement(total time.Duration) {
+	rs.longestPostponement = max(rs.longestPostponement, total)
+}
 
 // setRetry gives a record another retry, or none, and moves it to the queue that goes with that.
 func (s *Scheduler[R]) setRetry(r *Record[R], g *retry[R]) {

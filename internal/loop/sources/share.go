@@ -34,6 +34,12 @@ type ShareConfig struct {
 	// AbortsLeftovers aborts the open transactions of former members.
 	AbortsLeftovers bool
 
+	// Postponements, if set, returns the member's postponed records. It is called only during the source's Run.
+	Postponements func() scheduler.Postponements
+	// OnLongPostponement is called at each check once a record has been postponed for longer than a lock lasts. It is
+	// required with Postponements.
+	OnLongPostponement func(delay, lockDuration time.Duration)
+
 	// OnNoRenewals, if set, is called instead of logging when locks are not being renewed.
 	OnNoRenewals func(why error)
 	MaxBackoff   time.Duration
