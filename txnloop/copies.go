@@ -5,6 +5,8 @@ import (
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/loop/member"
 )
 
 // copyInput returns the copies of the input that the handler gets. It also collects their topics in t.topics.
@@ -47,17 +49,36 @@ func copyRecord(to, r *kgo.Record, bytes *[]byte, headers *[]kgo.RecordHeader) {
 	}
 }
 
+// maxDetachedTogether limits the size of the records that share their memory. One that waits keeps the others alive, which
+// the buffer does not count.
+const maxDetachedTogether = 16 << 10
+
 // detach returns copies that do not keep the records' fetch responses in memory.
 func detach(recs []*kgo.Record) []*kgo.Record {
-	copies := copyRecords(recs)
-	detached := make([]*kgo.Record, len(copies))
-	for i := range copies {
-		detached[i] = &copies[i]
-		for j, h := range copies[i].Headers {
-			copies[i].Headers[j].Key = strings.Clone(h.Key)
+	detached := make([]*kgo.Record, 0, len(recs))
+	for len(recs) > 0 {
+		n := countFitting(recs, maxDetachedTogether)
+		copies := copyRecords(recs[:n])
+		for i := range copies {
+			detached = append(detached, &copies[i])
+			for j, h := range copies[i].Headers {
+				copies[i].Headers[j].Key = strings.Clone(h.Key)
+			}
 		}
+		recs = recs[n:]
 	}
 	return detached
+}
+
+// countFitting returns how many of the first records fit in some bytes, but at least one.
+func countFitting(recs []*kgo.Record, bytes int) int {
+	for i, r := range recs {
+		bytes -= int(member.SizeOf(r))
+		if bytes < 0 {
+			return max(1, i)
+		}
+	}
+	return len(recs)
 }
 
 // copyInto copies s to the start of free, and removes that part from free. An append to the copy does not touch

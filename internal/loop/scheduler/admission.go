@@ -45,9 +45,10 @@ type admission[R comparable] struct {
 type partitionAdmission struct {
 	mode        fetchMode
 	logEnd      int64     // the highest end offset that the source has reported
+	recordSize  int64     // the average size of a record in its last arrival; 0 if it has had none
 	turnEnded   uint64    // the seq at which its last turn ended; the backlog with the lowest is fetched first
 	turnRecords int64     // how many records have been fetched in its current turn
-	awaitedAt   time.Time // since when it has had no records: the last resume, batch or end of a turn
+	awaitedAt   time.Time // since when it has had no records: the last resume or batch
 	starvedAt   time.Time // since when it has had a backlog and no record to run; zero at other times
 	callTurn    int64     // what its turns.turn was when its last batch came
 	rewinds     int       // the Serial of its last [Rewind]; batches from before that are ignored
@@ -62,7 +63,7 @@ const (
 	pausedDropping           // the source drops the records that it has fetched
 )
 
-// maxSilence ends the turn of a partition that gets no records, as when it has no leader.
+// maxSilence is how long room is reserved for a partition that gets no records, as when it has no leader.
 const maxSilence = 2 * time.Second
 
 // limit returns how many bytes the backlogs may take outside the buffer, here and in the source together. With the buffer,
@@ -107,9 +108,10 @@ func (a *admission[R]) noteBatch(p *partition[R], b Batch[R]) {
 }
 
 // measure learns the size of records from a batch that is about to become an arrival.
-func (a *admission[R]) measure(b Batch[R]) {
+func (a *admission[R]) measure(p *partition[R], b Batch[R]) {
 	if len(b.Records) > 0 {
 		a.recordSize = max(1, sizeOf(b.Records)/int64(len(b.Records)))
+		p.admission.recordSize = a.recordSize
 	}
 }
 
@@ -135,6 +137,7 @@ func (a *admission[R]) choosePartitions(partitions []*partition[R]) {
 	}
 	a.dropBursts()
 	fetchesAll := a.arrivals.bytes == 0 && !a.quota.isRationing() // the source's own limits are then enough
+	isWithinLimit := a.arrivals.bytes+a.sourceBytes <= a.limit()
 	var backlogs []*partition[R]
 	for _, p := range partitions {
 		if p.quota.isReached {
@@ -147,7 +150,9 @@ func (a *admission[R]) choosePartitions(partitions []*partition[R]) {
 			a.setMode(p, pausedKeeping)
 		case fetchesAll || a.keepsUp(p):
 			p.admission.turnRecords = 0
+			p.admission.awaitedAt = a.clock.now // its silence counts only once it has a backlog
 			a.setMode(p, fetching)
+		case isWithinLimit && a.isSilent(p): // it stays resumed
 		default:
 			backlogs = append(backlogs, p)
 		}
@@ -171,7 +176,7 @@ func (a *admission[R]) dropBursts() {
 // admitSmallest fetches whole backlogs from a budget of a quarter of MaxBytes. It returns the other backlogs, and the size
 // of those that it has admitted. None gets more than half of what is left, since it may turn out to be slow.
 func (a *admission[R]) admitSmallest(backlogs []*partition[R]) (others []*partition[R], admittedBytes int64) {
-	slices.SortStableFunc(backlogs, func(p, q *partition[R]) int { return cmp.Compare(p.lag(), q.lag()) })
+	slices.SortStableFunc(backlogs, func(p, q *partition[R]) int { return cmp.Compare(a.lagBytes(p), a.lagBytes(q)) })
 	beyondLimit := max(0, a.arrivals.bytes+a.sourceBytes-a.limit())
 	budget := a.cfg.MaxBytes/4 - beyondLimit
 	for len(backlogs) > 0 && a.lagBytes(backlogs[0]) <= (budget-admittedBytes)/2 {
@@ -203,7 +208,7 @@ func (a *admission[R]) admitInTurn(backlogs []*partition[R], freeBytes int64) {
 func (a *admission[R]) admit(backlogs []*partition[R], freeBytes int64, yields yieldRule[R]) int64 {
 	yieldable := a.yieldableBytes(yields)
 	for _, p := range backlogs {
-		need := min(a.lagBytes(p), a.partBytes)
+		need := a.nextPartBytes(p)
 		fitsOnlyIfOthersYield := freeBytes < need && need <= freeBytes+yieldable
 		if fitsOnlyIfOthersYield && a.lacksWork(p) {
 			freed := a.reclaim(need-freeBytes, yields)
@@ -220,25 +225,26 @@ func (a *admission[R]) admit(backlogs []*partition[R], freeBytes int64, yields y
 	return freeBytes
 }
 
-// endTurns sends those backlogs to the end of the line that have used up their turn, get no records, or are failing.
+// endTurns sends those backlogs to the end of the line that have used up their turn, or are failing.
 func (a *admission[R]) endTurns(backlogs []*partition[R]) {
 	turn := a.fetchTurnTime()
 	for _, p := range backlogs {
 		isUsedUp := p.turns.recordTime*time.Duration(p.admission.turnRecords) > turn
-		isSilent := p.admission.mode == fetching && a.clock.now.Sub(p.admission.awaitedAt) > maxSilence
-		if isUsedUp || isSilent || p.failing > 0 {
+		if isUsedUp || p.failing > 0 {
 			a.endTurn(p)
 		}
-		if isSilent {
-			p.admission.starvedAt = time.Time{} // room does not help it, so it must not stay overdue
-		}
 	}
+}
+
+// isSilent reports whether p has been fetched for a while without result. It then stays resumed, since its broker may only be
+// slow or throttled, but others may have its room.
+func (a *admission[R]) isSilent(p *partition[R]) bool {
+	return p.admission.mode == fetching && a.clock.now.Sub(p.admission.awaitedAt) > maxSilence
 }
 
 func (a *admission[R]) endTurn(p *partition[R]) {
 	p.admission.turnEnded = a.clock.nextSeq()
 	p.admission.turnRecords = 0
-	p.admission.awaitedAt = a.clock.now
 }
 
 // fetchTurnTime returns how much of the application's time a backlog's records may need before its turn to be fetched ends.
@@ -254,7 +260,14 @@ func (a *admission[R]) fetchTurnTime() time.Duration {
 // lag returns how many of p's offsets have not entered the buffer.
 func (p *partition[R]) lag() int64 { return max(0, p.admission.logEnd-max(0, p.next.Offset)) }
 
-func (a *admission[R]) lagBytes(p *partition[R]) int64 { return p.lag() * a.recordSize }
+func (a *admission[R]) recordSizeOf(p *partition[R]) int64 {
+	return cmp.Or(p.admission.recordSize, a.recordSize, 1)
+}
+
+func (a *admission[R]) lagBytes(p *partition[R]) int64 { return p.lag() * a.recordSizeOf(p) }
+
+// nextPartBytes returns about how much arrives if p is fetched.
+func (a *admission[R]) nextPartBytes(p *partition[R]) int64 { return min(a.lagBytes(p), a.partBytes) }
 
 // keepsUp reports whether all of p's lag would fit in the base quota.
 func (a *admission[R]) keepsUp(p *partition[R]) bool { return a.lagBytes(p) <= a.quota.base() }

@@ -174,9 +174,16 @@ func TestRecordsThatLeaveTheBufferAreCopiedInSmallGroups(t *testing.T) {
 	}
 }
 
-// The records that stay in the buffer have arrived, and were copied, together with the dropped ones.
+// The records that stay in the buffer have arrived in one batch with the dropped ones.
 func TestDroppedArrivalsFreeTheirMemory(t *testing.T) {
 	f := newFeeder(4, 80_000)
+	detach := f.cfg.Detach
+	f.cfg.Detach = func(recs []*payload) (copies []*payload) {
+		for one := range slices.Chunk(recs, 1) {
+			copies = append(copies, detach(one)...)
+		}
+		return copies
+	}
 	f.holdsCalls = true
 	f.feed(span{to: 20, logEnd: 1e6})
 	f.pass(2 * time.Second)
@@ -210,16 +217,11 @@ func TestBacklogsThatGetNoRecordsGiveUpTheirPlace(t *testing.T) {
 	}
 	f.post(e)
 
-	wasOpen := make(map[int32]bool)
-	for range 10 {
-		f.pass(time.Second)
-		open := 0
-		for _, p := range f.partitions {
-			if p.admission.mode == fetching {
-				open, wasOpen[p.id.Index] = open+1, true
-			}
-		}
-		assert.Equal(t, 1, open)
+	for resumed := 1; resumed <= 3; resumed++ {
+		assert.Equal(t, resumed, len(f.partitions)-f.admission.pausedPartitions, "the silent ones stay resumed")
+		f.pass(3 * time.Second)
 	}
-	assert.Len(t, wasOpen, 3)
+
+	f.feed(span{partition: 1, to: 100, logEnd: 1e6, sourceBytes: 100_000})
+	assert.Equal(t, len(f.partitions), f.admission.pausedPartitions, "once the room is used up")
 }

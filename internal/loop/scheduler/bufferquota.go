@@ -211,7 +211,6 @@ func (s *Scheduler[R]) trim(p *partition[R], keptBytes int64) {
 	}
 	last.next = nil
 	p.tail = last
-	p.detachAgain()
 	p.parked = slices.DeleteFunc(p.parked, func(r *Record[R]) bool { return r.state == removed })
 	s.unlinkRemovedSuccessors(p)
 }

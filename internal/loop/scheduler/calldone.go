@@ -30,6 +30,7 @@ func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 // processCall applies a result whose output is kept. The call then waits for a commit or a trial, or holds the reserve.
 func (s *Scheduler[R]) processCall(c *Call[R], res *Result[R]) {
 	others := s.requeueUnprocessed(c, res)
+	s.shrinkCallsIfCut(c)
 	if res.Failure != nil && s.isSuccessCertain() {
 		s.succeeded(c) // first, because successes before a failure are no evidence against it
 	}
@@ -132,6 +133,7 @@ func (s *Scheduler[R]) markProcessed(c *Call[R]) {
 	for _, r := range c.records {
 		r.state = processed
 		r.partition.gaps.noteResult()
+		s.callSize.grow(s.cfg.MaxRecords)
 		r.partition.callSize.grow(s.cfg.MaxRecords)
 		if r.chain != nil {
 			r.chain.continueAt(r.place + 1)

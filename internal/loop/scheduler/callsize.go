@@ -7,8 +7,9 @@ package scheduler
 // reaches that partition. Each processed record allows one more. Successful calls thus double in size, and the wasted copies
 // are proportional to the work that was done.
 //
-// One size for the whole member was rejected, because a healthy partition would keep restoring it. The size applies only
-// with [Config.StopsAtRecord], since an application that takes batches may depend on full ones.
+// That size belongs to the partition, because a healthy one would keep restoring a size of the member. The member has a size
+// too, for calls that run out of time: see shrinkCallsIfCut. Both apply only with [Config.StopsAtRecord], since an
+// application that takes batches may depend on full ones.
 type callSize struct {
 	records int // the most records that a call takes from the partition's first one on; 0 means no limit
 }
@@ -16,6 +17,8 @@ type callSize struct {
 const minCallSize = 4
 
 func (cs *callSize) shrink() { cs.records = minCallSize }
+
+func (cs *callSize) shrinkTo(records int) { cs.records = max(minCallSize, records) }
 
 // grow allows one more record, and lifts the limit at maxRecords.
 func (cs *callSize) grow(maxRecords int) {
@@ -40,5 +43,15 @@ func (cs *callSize) lower(limit, taken int) int {
 func (s *Scheduler[R]) shrinkCalls(p *partition[R]) {
 	if s.cfg.StopsAtRecord {
 		p.callSize.shrink()
+	}
+}
+
+// shrinkCallsIfCut makes a consumer group's next calls small if c has taken long, and left most of its records. Each call would
+// otherwise hold a copy of the whole buffer in order to process a few large records. A share group fetches less instead.
+func (s *Scheduler[R]) shrinkCallsIfCut(c *Call[R]) {
+	hasLeftMost := 2*len(c.records) <= len(c.Records)
+	wasSlow := s.clock.now.Sub(c.Began) >= SlowCall
+	if s.cfg.StopsAtRecord && s.cfg.isOrdered() && hasLeftMost && wasSlow {
+		s.callSize.shrinkTo(len(c.records))
 	}
 }

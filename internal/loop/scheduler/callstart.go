@@ -156,6 +156,7 @@ func (s *Scheduler[R]) tagOf(r *Record[R]) *retry[R] {
 // takeFresh returns a call of first, and of the fresh records whose turns follow.
 func (s *Scheduler[R]) takeFresh(first *Record[R], limit int) *Call[R] {
 	first, isRotation := s.turns.rotate(first, s.clock.now, s.firstRunnable)
+	limit = s.callSize.lower(limit, 0)
 	recs := make([]*Record[R], 0, min(first.partition.callSize.lower(limit, 0), s.queued))
 	var ends, isShort bool
 	var work time.Duration // how long recs will take

@@ -30,8 +30,8 @@ type Config[R comparable] struct {
 	Ordering Ordering
 	// Key returns the hash of a record's key, if it has one. Unordered does not need it.
 	Key func(R) (hash uint64, ok bool)
-	// Detach returns copies of records that share no memory with their fetch responses. Unordered
-	// does not need it.
+	// Detach returns copies of records that share no memory with their fetch responses, and only a few
+	// kilobytes with each other. Unordered does not need it.
 	Detach func([]R) []R
 	// FitsGaps, if set, lets ByKey commit records that follow an unfinished one. It reports whether the
 	// source can store an offset with its ranges.

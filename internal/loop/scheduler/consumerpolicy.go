@@ -63,7 +63,7 @@ func (cp consumerPolicy[R]) placeFetched(e Fetched[R]) {
 			detachFetched(&s.cfg, b.Records)
 		}
 		if p.exceedsQuota() || s.quota.isRationing() {
-			s.admission.measure(b)
+			s.admission.measure(p, b)
 			s.arrivals.add(p, b)
 		} else {
 			cp.take(p, b)

@@ -9,7 +9,7 @@ const (
 	// detachAfter is how long a record must have been failing before its partition is detached. It saves the copies for a
 	// failure that passes at the first retries.
 	detachAfter = 100 * time.Millisecond
-	// detachedTogether records share their memory, which is freed with the last of them.
+	// detachedTogether is the most records that share memory, which is freed with the last of them.
 	detachedTogether = 256
 )
 
@@ -29,21 +29,6 @@ func (p *partition[R]) detach(cfg *Config[R]) {
 	}
 	p.detached = p.tail
 	detachQueued(cfg, recs)
-}
-
-// detachAgain has the next detach copy p's last records again, because their copies share memory with those of records that
-// have left.
-func (p *partition[R]) detachAgain() {
-	p.detached = nil
-	queuedFromHere := p.queued
-	for r := p.head; r != nil; r = r.next {
-		if queuedFromHere <= detachedTogether {
-			r.isDetached = false
-		}
-		if r.state == queued {
-			queuedFromHere--
-		}
-	}
 }
 
 // detachFetched copies records that have not entered the buffer, unless they are copies already.

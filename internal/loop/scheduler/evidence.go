@@ -83,9 +83,9 @@ func (s *Scheduler[R]) hasFailedFor(h *history, d time.Duration) bool {
 	return byOwnTime || byTimeInLine
 }
 
-// isClockRunning reports whether the clock of a retry's record is counting, and has not reached RetryFor yet.
+// isClockRunning reports whether the started clock of a retry's record is counting, and has not reached RetryFor yet.
 func (s *Scheduler[R]) isClockRunning(g *retry[R]) bool {
-	isCounting := g.history.clockStarted && !g.retriable && !s.evidence.isOutagePossible()
+	isCounting := !g.retriable && !s.evidence.isOutagePossible()
 	return isCounting && !s.hasFailedFor(&g.history, s.cfg.RetryFor)
 }
 

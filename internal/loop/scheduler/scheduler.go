@@ -33,6 +33,7 @@ type Scheduler[R comparable] struct {
 	calls      calls[R]
 	turns      turns[R]
 	batch      batchWait
+	callSize   callSize // that of the member; each partition has its own too
 	outputRoom outputRoom[R]
 
 	// These parts decide what is committed, and when.

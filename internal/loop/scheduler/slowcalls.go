@@ -58,8 +58,11 @@ func (t *turns[R]) goesBeforeRetries(p *partition[R]) bool {
 // Suppose that a full call takes five seconds. A new record waits for the running call, and would wait
 // five more seconds if its own call were filled up from the backlog. But some handlers take as long
 // for one record as for 500. So a short call must be much quicker than a full one.
+//
+// A quick backlog gets short calls too, or it would advance by only its quota for each slow call.
 func (t *turns[R]) leavesOutBacklog(first, next *partition[R], work time.Duration, now time.Time) bool {
-	if !t.isOn || t.hasBacklog(first) {
+	isQuickerBacklog := first.turns.recordTime > 0 && 4*first.turns.recordTime <= next.turns.recordTime && !first.turns.hasFailed
+	if !t.isOn || t.hasBacklog(first) && !isQuickerBacklog {
 		return false
 	}
 	isSpeedUncertain := next.turns.recordTime == 0 || next.turns.isDoubted

@@ -80,3 +80,36 @@ func TestQuickBacklogIsChargedOnlyItsOwnTime(t *testing.T) {
 	assert.Greater(t, quick.calls, equalShare/2, "it loses some time while it waits for fetches")
 	assert.LessOrEqual(t, quick.calls, equalShare)
 }
+
+// The last owner may have let them wait for minutes already.
+func TestNewBacklogsInALongLineGetTheirFirstCallsSoon(t *testing.T) {
+	s := newLongService(20, 1, 200*time.Millisecond)
+	s.clock.after(time.Minute, func() {
+		for _, b := range s.tenants {
+			assert.Positive(t, b.calls)
+		}
+	})
+	s.run()
+}
+
+func TestQuickBacklogDoesNotWaitInALongLine(t *testing.T) {
+	s := newLongService(20, 1, 200*time.Millisecond)
+	quick := s.addBacklogs(1, backloggedTenant, 20_000)[0]
+	quick.timeOf = func(int64) time.Duration { return 100 * time.Microsecond }
+	s.clock.after(5*time.Minute, func() { assert.Equal(t, 20_000, quick.calls) })
+	s.run()
+}
+
+// Each burst is several times the partition's share of the buffer, and 20 ms of work.
+func TestQuickBurstsDoNotWaitForTheTurnsOfBacklogs(t *testing.T) {
+	s := newLongService(20, 1, 200*time.Millisecond)
+	quick := s.addTenant(backloggedTenant)
+	quick.timeOf = func(int64) time.Duration { return 100 * time.Microsecond }
+	for at := 2 * time.Minute; at < 4*time.Minute; at += 10 * time.Second {
+		s.clock.after(at, func() {
+			assert.EqualValues(t, quick.end, quick.calls, "at %v", at)
+			quick.end += 200
+		})
+	}
+	s.run()
+}

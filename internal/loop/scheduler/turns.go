@@ -34,6 +34,8 @@ type turns[R comparable] struct {
 	// measures a partition's speed, and a mixed one that has served a backlog.
 	rotatedAt time.Time
 	slow      slowCalls
+
+	lastRecordTime time.Duration // the recordTime of the partition that was measured last
 }
 
 // ticket is a partition in a line. It has a copy of all that orders it, because each call scans the line:
@@ -219,13 +221,21 @@ func (t *turns[R]) workOf(p *partition[R]) time.Duration {
 	return p.turns.recordTime * time.Duration(p.queued) / time.Duration(t.concurrency)
 }
 
+// guessTime returns how long some records of p would take if they had the member to themselves. It takes a partition of
+// unknown speed to be like the last one.
+func (t *turns[R]) guessTime(p *partition[R], records int64) time.Duration {
+	return cmp.Or(p.turns.recordTime, t.lastRecordTime) * time.Duration(records) / time.Duration(t.concurrency)
+}
+
 // exceedsQuota reports whether p is at its quota, or has records that wait outside the buffer.
 func (p *partition[R]) exceedsQuota() bool { return p.quota.isReached || len(p.arrivals.batches) > 0 }
 
 // hasBacklog reports whether p cannot be expected to finish its records soon.
 func (t *turns[R]) hasBacklog(p *partition[R]) bool {
 	hasManyUntried := p.turns.recordTime == 0 && p.queued > t.maxRecords
-	return p.turns.hasFailed || p.exceedsQuota() || t.workOf(p) >= SlowCall || hasManyUntried
+	isQuickBurst := p.turns.recordTime > 0 && int64(p.queued)+p.lag() < int64(callTurnTime/p.turns.recordTime)
+	hasWorkOutside := p.exceedsQuota() && !isQuickBurst
+	return p.turns.hasFailed || hasWorkOutside || t.workOf(p) >= SlowCall || hasManyUntried
 }
 
 // rotate returns the fresh record that starts in place of first. If no backlog was served for a second, that is the record
@@ -313,6 +323,7 @@ func (t *turns[R]) chargeTo(p *partition[R], own timing, c *Call[R], now time.Ti
 	isBlamed := !c.isMixed() || hasMore || took < callTurnTime
 	if isBlamed && !wasUndone {
 		p.turns.recordTime = average(p.turns.recordTime, own.took/time.Duration(own.records))
+		t.lastRecordTime = p.turns.recordTime
 	}
 	p.turns.used += own.took
 	isUsedUp := p.turns.used >= t.turnLimit(len(partitions))

@@ -7,19 +7,26 @@ import "time"
 //
 //   - The partition is stuck, and the other lacks work.
 //   - The other is overdue. Suppose that a batch is a minute of work, and 40 batches fit. The 41st partition would stand
-//     still for 40 minutes. A partition yields for this reason only after its calls have had a turn, so the cost is at most
-//     one part for each turn. An application that gets through its arrivals within minutes never pays it.
+//     still for 40 minutes. A partition yields for this reason only what its current turn does not need. An application
+//     that gets through a part of every backlog within minutes never pays for it.
+//
+// A yield costs the part that is dropped. When the partition is resumed, the source also drops the responses in flight.
 
 // yieldRule reports whether a partition gives up its arrivals.
 type yieldRule[R comparable] func(*partition[R]) bool
 
-// maxStandstill is how long a backlog should wait for its next call. It leaves a minute of the documented five for fetching.
-const maxStandstill = 4 * time.Minute
+const (
+	// maxStandstill is how long a backlog should wait for its next call. It leaves a minute of the documented five for fetching.
+	maxStandstill = 4 * time.Minute
+	// firstPatience is how long a partition waits for its first records in a line that outlasts maxStandstill. It may have
+	// waited at its last owner too. The time lets the estimates recover from slow first calls.
+	firstPatience = 20 * time.Second
+)
 
 // noteStarved starts the wait of each backlog that has run out of records.
 func (a *admission[R]) noteStarved(backlogs []*partition[R]) {
 	for _, p := range backlogs {
-		if p.queued > 0 {
+		if p.queued > 0 || p.isInCall() {
 			p.admission.starvedAt = time.Time{}
 		} else if p.admission.starvedAt.IsZero() {
 			p.admission.starvedAt = a.clock.now
@@ -27,13 +34,12 @@ func (a *admission[R]) noteStarved(backlogs []*partition[R]) {
 	}
 }
 
-// splitOverdue separates the backlogs that must be fetched now to get a call within maxStandstill, and keeps their order.
-// It expects that each may have to wait for a turn of all the others.
+// splitOverdue separates the backlogs that must be fetched now, and keeps their order.
 func (a *admission[R]) splitOverdue(backlogs []*partition[R]) (overdue, others []*partition[R]) {
-	patience := maxStandstill - a.turns.timeOfTurns(len(backlogs))
+	isLineLong := a.timeOfLine(backlogs) > maxStandstill
 	for _, p := range backlogs {
 		isStarved := !p.admission.starvedAt.IsZero()
-		if isStarved && a.clock.now.Sub(p.admission.starvedAt) >= patience {
+		if isStarved && a.clock.now.Sub(p.admission.starvedAt) >= a.patienceOf(p, isLineLong) {
 			overdue = append(overdue, p)
 		} else {
 			others = append(others, p)
@@ -42,9 +48,42 @@ func (a *admission[R]) splitOverdue(backlogs []*partition[R]) (overdue, others [
 	return overdue, others
 }
 
+// patienceOf returns how long p may be without records. Once fetched, it may still have to wait for a turn of each backlog.
+// In a long line some partition will have to yield anyway, so two kinds need not wait that long.
+func (a *admission[R]) patienceOf(p *partition[R], isLineLong bool) time.Duration {
+	patience := maxStandstill - a.turns.timeOfTurns(a.backlogs)
+	isNew := p.turns.recordTime == 0
+	finishesPartInOneTurn := a.timeOf(p, a.nextPartBytes(p)) <= a.turns.timeOfTurns(1)
+	switch {
+	case isLineLong && isNew:
+		return min(patience, firstPatience)
+	case isLineLong && finishesPartInOneTurn:
+		return 0
+	}
+	return patience
+}
+
+// timeOfLine returns about how long the arrivals and the next part of each backlog will take.
+func (a *admission[R]) timeOfLine(backlogs []*partition[R]) (total time.Duration) {
+	for _, p := range a.arrivals.partitions {
+		total += a.timeOf(p, p.arrivals.bytes)
+	}
+	for _, p := range backlogs {
+		total += a.timeOf(p, a.nextPartBytes(p))
+	}
+	return total
+}
+
+// timeOf returns about how long the member needs for some bytes of p's records.
+func (a *admission[R]) timeOf(p *partition[R], bytes int64) time.Duration {
+	return a.turns.guessTime(p, bytes/a.recordSizeOf(p))
+}
+
+// yieldsToOverdue reports whether p can do without its arrivals until its next turn has ended.
 func (a *admission[R]) yieldsToOverdue(p *partition[R]) bool {
 	hasHadTurn := p.turns.turn > p.admission.callTurn
-	return hasHadTurn || a.isStuck(p)
+	hasEnoughForTurn := a.turns.guessTime(p, int64(p.queued)) >= a.turns.timeOfTurns(1)
+	return hasHadTurn || hasEnoughForTurn || a.isStuck(p)
 }
 
 // lacksWork reports whether p's next records could run before those that it has.
@@ -85,7 +124,6 @@ func (a *admission[R]) reclaim(bytes int64, yields yieldRule[R]) (freed int64) {
 // refetch drops p's arrivals, and has the source return them again once p is resumed.
 func (a *admission[R]) refetch(p *partition[R]) {
 	to := a.arrivals.drop(p)
-	p.detachAgain()
 	a.endTurn(p)
 	if p.failing == 0 {
 		a.hasDroppedHealthy = true

@@ -16,7 +16,7 @@ import (
 // only ever lowers the application's limits.
 //
 // kgo holds one response of each broker. Together they get a quarter of the buffer's size. A smaller response has fewer
-// partitions, and a broker serves the others first in the next. The parts shrink only if the scheduler asks for that.
+// partitions, and the order of the partitions rotates between responses. The parts shrink only if the scheduler asks for that.
 //
 // No limit can stall a partition, because a broker returns the first batch of a response whatever its size.
 type fetchSizer struct {
@@ -41,8 +41,6 @@ type fetchLimits struct{ response, part int64 }
 const (
 	// untestedExpansion is assumed for the first fetch, and for a burst after a quiet time.
 	untestedExpansion = 32
-	// samplesPerResponse is how many samples make up heldBytes.
-	samplesPerResponse = 8
 	// minBatchesPerPart keeps parts from wasting traffic. A broker fills a part up to its limit, even if that cuts
 	// through a batch, and the next part has that batch again.
 	minBatchesPerPart = 8
@@ -54,7 +52,7 @@ func newFetchSizer(maxBufferedBytes int64) *fetchSizer {
 	heldBytes := maxBufferedBytes / 4
 	return &fetchSizer{
 		heldBytes: heldBytes,
-		meter:     shapeMeter{sampleBytes: heldBytes / samplesPerResponse},
+		meter:     shapeMeter{heldBytes: heldBytes},
 		overhead:  member.Overhead(0),
 		brokers:   make(map[int32]time.Time),
 		busy:      make(map[int32]time.Time),
@@ -80,8 +78,7 @@ func (s *fetchSizer) setPartLimit(limit scheduler.PartLimit) {
 	}
 }
 
-// noteResponse finds the brokers among which heldBytes is divided. Those with small responses are left out, or one busy
-// partition in a large cluster would get a tiny limit. Together they take at most half of heldBytes.
+// noteResponse records that a broker is fetched from, and whether it is busy.
 func (s *fetchSizer) noteResponse(node int32, wireBytes int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -122,8 +119,16 @@ func (s *fetchSizer) expectedPart() int64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	shape := s.meter.shape()
-	part := min(s.heldBytes, int64(float64(s.limits.part)*shape.expansion))
+	part := min(s.heldBytes/s.sharingBrokers(), int64(float64(min(s.limits.part, s.most.response))*shape.expansion))
 	return max(part, shape.decodedBatchBytes)
+}
+
+// sharingBrokers returns among how many brokers heldBytes is divided. Those with small responses count less, or one busy
+// partition in a large cluster would get a tiny limit. If they all get a burst at the same moment, their responses take three
+// times heldBytes, which the scheduler has room for. s.mu is held.
+func (s *fetchSizer) sharingBrokers() int64 {
+	oneThird := (len(s.brokers) + 2) / 3
+	return int64(max(1, len(s.busy), oneThird))
 }
 
 // wireBudget returns how many bytes the responses of all brokers may have. s.mu is held.
@@ -138,9 +143,10 @@ func (s *fetchSizer) wireBudget() int64 {
 // resize passes new limits to the client, if those that memory allows have changed. s.mu is held.
 func (s *fetchSizer) resize() {
 	shape := s.meter.shape()
-	response := s.wireBudget() / int64(max(1, len(s.busy)))
+	response := s.wireBudget() / s.sharingBrokers()
 	if response > shape.batchBytes {
-		response -= response % shape.batchBytes // so that it cuts through no batch, if all are of one size
+		batches := (response + shape.batchBytes - 1) / shape.batchBytes
+		response = batches * shape.batchBytes // so that it cuts through no batch, if all are of one size
 	}
 	wanted := fetchLimits{response: max(1, s.minBytes, response), part: max(s.minBytes, s.wantedPart(shape))}
 	if wanted == s.wanted {
@@ -157,8 +163,11 @@ func (s *fetchSizer) resize() {
 func (s *fetchSizer) adoptApplicationLimits() {
 	response, _ := s.client.OptValue(kgo.FetchMaxBytes).(int32)
 	part, _ := s.client.OptValue(kgo.FetchMaxPartitionBytes).(int32)
-	if found := (fetchLimits{response: int64(response), part: int64(part)}); found != s.limits {
-		s.most = found
+	if int64(response) != s.limits.response {
+		s.most.response = int64(response)
+	}
+	if int64(part) != s.limits.part {
+		s.most.part = int64(part)
 	}
 }
 

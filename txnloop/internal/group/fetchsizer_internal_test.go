@@ -61,23 +61,32 @@ func TestResponsesFitTheTopicThatCompressesBest(t *testing.T) {
 	})
 }
 
-func TestOneBatchOfZerosLeavesResponsesLarge(t *testing.T) {
+func TestAFewBatchesOfZerosLeaveResponsesLarge(t *testing.T) {
 	withSizer(t, func(t *testing.T, s *fetchSizer) {
 		s.noteBatch(kgo.FetchBatchMetrics{CompressedBytes: 100, UncompressedBytes: mib / 2})
 		s.receive(0, 8*mib, 1)
 		assert.Greater(t, s.limits.response, int64(8*mib))
+		for range 5 {
+			s.noteBatch(kgo.FetchBatchMetrics{CompressedBytes: 100, UncompressedBytes: mib})
+		}
+		s.receive(0, 8*mib, 1)
+		assert.GreaterOrEqual(t, s.limits.response, int64(mib/2))
 	})
 }
 
-func TestOnlyBusyBrokersShareTheMemoryForResponses(t *testing.T) {
+func TestBusyBrokersShareTheMemoryForResponses(t *testing.T) {
 	withSizer(t, func(t *testing.T, s *fetchSizer) {
 		s.receive(0, 2*mib, 1)
-		for node := range int32(30) {
+		for node := range int32(3) {
 			s.receive(node, testBatchBytes, 1)
 		}
 		assert.EqualValues(t, 16*mib, s.limits.response)
-		s.receive(1, 2*mib, 1)
+		s.receive(1, 4*mib, 1)
 		assert.EqualValues(t, 8*mib, s.limits.response)
+		for node := range int32(12) {
+			s.receive(node, 0, 0)
+		}
+		assert.EqualValues(t, 4*mib, s.limits.response, "a burst may come from all twelve")
 	})
 }
 

@@ -28,7 +28,7 @@ func worstOf(a, b shape) shape {
 // low whenever a topic that compresses well follows one that does not. The worst single batch would be too high,
 // because one record full of zeros would shrink all responses.
 type shapeMeter struct {
-	sampleBytes int64 // the decoded size at which a sample is complete
+	heldBytes int64 // that of the fetchSizer, by which samples are sized
 
 	open        sample    // the batches since the last complete sample
 	completedAt time.Time // when the last sample was completed; zero before the first
@@ -57,11 +57,15 @@ func (m *shapeMeter) add(wireBytes, decodedBytes int64) (isComplete bool) {
 	m.open.decodedBytes += decodedBytes
 	m.open.maxWire = max(m.open.maxWire, wireBytes)
 	m.open.maxDecoded = max(m.open.maxDecoded, decodedBytes)
-	if m.open.decodedBytes < m.sampleBytes {
+	if !m.isSampleComplete() {
 		return false
 	}
 	m.completedAt = time.Now()
-	if m.completedAt.Sub(m.periodBegan) >= sizingPeriod {
+	periodAge := m.completedAt.Sub(m.periodBegan)
+	if periodAge >= 2*sizingPeriod {
+		m.current = shape{}
+	}
+	if periodAge >= sizingPeriod {
 		m.previous = m.current
 		m.current = shape{}
 		m.periodBegan = m.completedAt
@@ -69,6 +73,15 @@ func (m *shapeMeter) add(wireBytes, decodedBytes int64) (isComplete bool) {
 	m.current = worstOf(m.current, m.open.shape())
 	m.open = sample{}
 	return true
+}
+
+// isSampleComplete reports whether the open sample decodes to an eighth of heldBytes. A sample that compresses unusually well
+// continues up to all of heldBytes, since it may have only a few odd records.
+func (m *shapeMeter) isSampleComplete() bool {
+	if m.open.shape().expansion > untestedExpansion {
+		return m.open.decodedBytes >= m.heldBytes
+	}
+	return m.open.decodedBytes >= m.heldBytes/8
 }
 
 // shape returns the prediction. Its expansion and batchBytes are at least 1.

@@ -19,6 +19,7 @@ func TestLiveHeapStaysWithinTheDocumentedLimit(t *testing.T) {
 		{name: "small records", tenants: []tenant{{partitions: 12, records: 180_000, size: 50, compresses: true, call: ms}}},
 		{name: "three brokers", brokers: 3, tenants: []tenant{{partitions: 120, records: 30_000, size: 2000, compresses: true, call: 2 * ms}}},
 		{name: "no compression", tenants: []tenant{{partitions: 48, records: 15_000, size: 4000, call: 4 * ms}}},
+		{name: "large records", tenants: []tenant{{partitions: 100, records: 1800, size: 40_000, compresses: true, call: 100 * ms}}},
 		{name: "one key each", concurrency: 128, tenants: []tenant{{partitions: 100, records: 30_000, size: 2000, compresses: true, keys: oneKey, call: 300 * ms}}},
 		{name: "results behind gaps", concurrency: 256, tenants: []tenant{{partitions: 4, records: 160_000, size: 50, keys: sessions(1, 300), call: 100 * ms}}},
 	} {
