@@ -44,9 +44,9 @@ func (c *call) takeOutput() []Output {
 
 // startCall calls the application in a new goroutine.
 func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
-	live, cancel := context.WithCancelCause(m.cfg.Contexts.Work)
-	c := &call{cancel: cancel}
 	mayJoin := m.cfg.Scheduler.Concurrency == 1 || sc.Alone
+	contexts := m.newCallContexts(mayJoin)
+	c := &call{cancel: contexts.cancel}
 	if mayJoin {
 		c.joined = make(chan error, 1)
 	}
@@ -54,29 +54,23 @@ func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 		c.writes = m.cfg.Table.NewWrites(len(sc.Records))
 	}
 	m.calls[sc] = c
-	go m.runCall(live, sc, c)
+	go m.runCall(contexts, sc, c)
 }
 
-// runCall calls the application, and posts CallDone. live is the call's context without the CallTimeout.
-func (m *Member[R]) runCall(live context.Context, sc *scheduler.Call[R], c *call) {
-	ctx := live
-	if timeout := m.cfg.Scheduler.CallTimeout; timeout > 0 {
-		var stop context.CancelFunc
-		ctx, stop = context.WithTimeout(live, timeout)
-		defer stop()
-	}
+// runCall calls the application, and posts CallDone.
+func (m *Member[R]) runCall(contexts callContexts, sc *scheduler.Call[R], c *call) {
 	inv := m.newInvocation(Call[R]{
 		Call:        sc,
 		Records:     sc.Records,
-		Ctx:         ctx,
-		Join:        func() error { return m.join(live, sc, c) },
+		Ctx:         contexts.timed,
+		Join:        func() error { return m.join(contexts.live, sc, c) },
 		Produced:    &c.produced,
 		RequestRoom: func(bytes int64) <-chan struct{} { return m.requestRoom(sc, c, bytes) },
 		Writes:      c.writes,
 	})
 	protect(inv.Run, m.cfg.Application.Panicked, func(err error) {
 		result, output := inv.Finish(err)
-		c.cancel(nil)
+		contexts.release()
 		if len(m.observers) > 0 && !result.Mark.Skipped { // the application got none of a skipped call's records
 			m.observeCall(c, sc.Began, output)
 		}

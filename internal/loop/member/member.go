@@ -74,6 +74,7 @@ type Member[R comparable] struct {
 
 	// Only the driver uses the remaining fields.
 	calls        map[*scheduler.Call[R]]*call // the started calls that are neither committed nor discarded
+	deadlines    deadlines                    // gives concurrent calls their timeout
 	commitJobs   []func()                     // the jobs that wait for the commit worker, oldest first
 	committing   *scheduler.Commit[R]         // the commit in progress, or nil
 	tableTxn     *changelog.Txn               // the table's part of that commit, or nil
@@ -100,6 +101,7 @@ func New[R comparable](cfg Config[R]) *Member[R] {
 		observers:    ObserversOf(cfg.Source.Transport()),
 		sched:        scheduler.New(cfg.Scheduler),
 		calls:        make(map[*scheduler.Call[R]]*call),
+		deadlines:    deadlines{parent: cfg.Contexts.Work, timeout: cfg.Scheduler.CallTimeout},
 		cancelFetch:  func() {},
 	}
 	m.partitions, _ = cfg.Source.(PartitionSource)
