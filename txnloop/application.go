@@ -25,6 +25,7 @@ type application[R comparable] struct {
 	l           *Loop
 	number      int // the member's number in the loop, from 0
 	contexts    *member.Contexts
+	values      context.Context     // has the values of each call's context, which held output would otherwise keep in memory
 	record      func(R) *kgo.Record // returns the kgo record in an R
 	deadLetters member.DeadLetters
 	group       *group.Source    // nil in a share group
@@ -40,7 +41,7 @@ type application[R comparable] struct {
 
 func newApplication[R comparable](l *Loop, contexts *member.Contexts, number int, record func(R) *kgo.Record) *application[R] {
 	return &application[R]{
-		l: l, number: number, contexts: contexts, record: record,
+		l: l, number: number, contexts: contexts, values: context.WithoutCancel(contexts.Work), record: record,
 		deadLetters: member.DeadLetters{Topic: l.cfg.deadLetters, Group: l.group, Name: l.group, Number: number, StackOf: stackOf},
 	}
 }

@@ -224,6 +224,7 @@ func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 		Ordering:     scheduler.ByPartition,
 		Key:          func(r *kgo.Record) (uint64, bool) { return maphash.Bytes(seed, r.Key), r.Key != nil },
 		Detach:       detach,
+		CallBytes:    member.CallOverhead,
 		HasTable:     app.table != nil,
 		TableSpacing: g.l.cfg.tableSpacing(),
 	}

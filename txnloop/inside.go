@@ -39,7 +39,7 @@ var errNoTransaction = errors.New("Enlist needs a transaction: test this handler
 // that of its panic, or a misuse of the Tx.
 func (t *inside) RunAlone(ctx context.Context, handle Handler, input []*kgo.Record, writes *store.Writes) (loopcall.Result, error) {
 	tx := (*Tx)(t)
-	tx.begin(ctx, input)
+	tx.begin(ctx, context.WithoutCancel(ctx), input)
 	tx.maxHeld = math.MaxInt64
 	tx.cannotEnlist = errNoTransaction
 	tx.writes = writes

@@ -47,7 +47,7 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 		outputs:   &a.l.outputs,
 		writes:    call.Writes,
 	}
-	tx.begin(call.Ctx, read)
+	tx.begin(call.Ctx, a.values, read)
 	if len(call.Failures) > 0 {
 		tx.failures = make([]int, len(call.Records))
 		for i, r := range call.Records {

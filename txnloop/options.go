@@ -113,7 +113,7 @@ func BatchWait(d time.Duration) Opt { return opt(func(c *config) { c.batchWait =
 
 // HandlerTimeout sets how long a handler call may run before its context is canceled. The default is
 // 30 s. If the call is still running 10 s later, a rebalance continues without the member, and a share
-// group's records are released.
+// group's records are released. Concurrent calls that start within a millisecond may share a deadline.
 //
 // The loop's transaction timeout is HandlerTimeout plus 10 s plus [CommitEvery], but at most 15
 // minutes.

@@ -24,7 +24,7 @@ type Tx struct {
 	backDoor
 
 	ctx    context.Context // the context of the call
-	values context.Context // ctx without its cancellation
+	values context.Context // has the values of ctx, and is never canceled
 
 	read      []*kgo.Record  // the input as it was read
 	copies    []kgo.Record   // the input as the handler has it, in the same order
@@ -62,9 +62,9 @@ type Tx struct {
 }
 
 // begin prepares a new Tx for a call.
-func (t *Tx) begin(ctx context.Context, read []*kgo.Record) {
+func (t *Tx) begin(ctx, values context.Context, read []*kgo.Record) {
 	t.ctx = ctx
-	t.values = context.WithoutCancel(ctx)
+	t.values = values
 	t.read = read
 	t.running = true
 }

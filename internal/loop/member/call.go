@@ -83,6 +83,15 @@ func (m *Member[R]) runCall(contexts callContexts, sc *scheduler.Call[R], c *cal
 	})
 }
 
+// forgetContext frees the context of a call that has returned, since its commit may be far off.
+func (m *Member[R]) forgetContext(sc *scheduler.Call[R]) {
+	if c := m.calls[sc]; c != nil {
+		c.cancel = cancelNothing
+	}
+}
+
+func cancelNothing(error) {}
+
 // join implements [Call.Join]. It waits beyond the call's timeout, because a handler that ignores the timeout may
 // still be committed.
 func (m *Member[R]) join(live context.Context, sc *scheduler.Call[R], c *call) error {

@@ -192,6 +192,9 @@ func (m *Member[R]) step(e scheduler.Event) (wakeAt time.Time, exit bool) {
 	if _, ok := e.(scheduler.Rejoined); ok && len(m.observers) > 0 {
 		m.observeGeneration()
 	}
+	if done, ok := e.(scheduler.CallDone[R]); ok {
+		m.forgetContext(done.Call)
+	}
 	commit, isProgress := m.finishCommit(e)
 	actions, wakeAt := m.decide(e)
 	if isProgress {

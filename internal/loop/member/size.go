@@ -12,6 +12,9 @@ const (
 	headerOverhead = 40
 )
 
+// CallOverhead is about how much memory a call takes from its return until its commit, besides its records.
+const CallOverhead = 500
+
 // Overhead returns about how much memory a record with that many headers takes besides its bytes.
 func Overhead(headers int) int { return recordOverhead + headers*headerOverhead }
 

@@ -71,7 +71,7 @@ const maxSilence = 2 * time.Second
 // a batch cannot be divided.
 func (a *admission[R]) limit() int64 {
 	threeQuarters := a.cfg.MaxBytes / 4 * 3
-	bufferExcess := max(0, a.buffer.bytes-threeQuarters)
+	bufferExcess := max(0, a.buffer.memory()-threeQuarters)
 	return max(threeQuarters-bufferExcess, a.partBytes)
 }
 

@@ -4,12 +4,20 @@ package scheduler
 type buffer struct {
 	bytes  int64 // the size of the records and the output together
 	output int64 // the size of the output alone
+	// calls is the memory of the processed calls themselves, of which many thousands can wait behind a gap. It is not part
+	// of bytes.
+	calls int64
 }
 
 // minBuffered records stay in a blocked partition: the failing one, and one for a probe.
 const minBuffered = 2
 
 func (b *buffer) addInput(bytes int64) { b.bytes += bytes }
+
+func (b *buffer) addCall(bytes int64) { b.calls += bytes }
+
+// memory returns all that the buffered records keep alive.
+func (b *buffer) memory() int64 { return b.bytes + b.calls }
 
 func (b *buffer) addOutput(bytes int64) {
 	b.bytes += bytes
@@ -84,10 +92,11 @@ func (s *Scheduler[R]) holdOutput(c *Call[R], bytes int64) {
 // little output share another quarter. A share group waits for the next commit instead: see mayStartCall.
 func (s *Scheduler[R]) holdsTooMuchOutput(p *partition[R]) bool {
 	quarter := s.cfg.MaxBytes / 4
+	doResultsFillMemory := s.buffer.calls > quarter && s.buffer.memory()/2 > s.cfg.MaxBytes
 	switch {
 	case s.cfg.Ordering != ByKey:
 		return false
-	case s.buffer.output > 3*quarter:
+	case s.buffer.output > 3*quarter, doResultsFillMemory:
 		return true
 	case s.buffer.output > 2*quarter:
 		return p.failing > 0 || p.output >= quarter/int64(len(s.partitions))

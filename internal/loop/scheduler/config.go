@@ -58,6 +58,8 @@ type Config[R comparable] struct {
 	BatchWait time.Duration
 	// MaxBytes limits the buffered input and output together.
 	MaxBytes int64
+	// CallBytes is the memory of a processed call besides its records and output. It takes room from the [arrivals].
+	CallBytes int64
 
 	// MaxPending, if set, limits the records of a transaction.
 	MaxPending int

@@ -21,7 +21,7 @@ func (s *Scheduler[R]) Leftovers() (names []string) {
 		name string
 		n    int
 	}{
-		{"bytes", int(s.buffer.bytes)}, {"output", int(s.buffer.output)}, {"queued", s.queued}, {"listed", listed},
+		{"bytes", int(s.buffer.bytes)}, {"output", int(s.buffer.output)}, {"calls", int(s.buffer.calls)}, {"queued", s.queued}, {"listed", listed},
 		{"partitions", len(s.partitions)}, {"byID", len(s.byID)}, {"watched", len(s.quota.watched)},
 		{"arrivedBytes", int(s.arrivals.bytes)}, {"fed", len(s.arrivals.partitions)}, {"closed", s.admission.pausedPartitions},
 		{"running", len(s.calls.running)}, {"exclusive", len(s.calls.exclusive)}, {"done", len(s.pending.calls)}, {"ahead", len(s.writeAhead.calls)},

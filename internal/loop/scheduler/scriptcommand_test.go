@@ -156,6 +156,7 @@ func (s *script) fetched(args []string, opts options) {
 			b.Records = append(b.Records, r)
 		}
 		b.Next.Offset = b.Records[len(b.Records)-1].Offset + 1
+		e.PartBytes = max(e.PartBytes, int64(len(b.Records))*int64(b.Records[0].Size))
 	}
 	s.fetching = false
 	s.step(e)

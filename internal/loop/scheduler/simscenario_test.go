@@ -124,6 +124,7 @@ func (w *world) chooseScenario() {
 	}
 	w.cfg.MaxRecords = pick(w, 1, 3, 5, 20)
 	w.cfg.MaxBytes = pick[int64](w, 1, 4, 10, 10_000, 10_000) * recordSize
+	w.cfg.CallBytes = recordSize
 	w.cfg.RetryFor = pick(w, 20*time.Millisecond, 200*time.Millisecond, 1500*time.Millisecond)
 	w.cfg.DeadLetters = !w.oneIn(20)
 	for range w.rand.IntN(7) {

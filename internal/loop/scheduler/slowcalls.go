@@ -9,6 +9,7 @@ import (
 // lasts for one congestion.
 type slowCalls struct {
 	took        time.Duration // about how long a slow call takes; 0 if there was none
+	recordTime  time.Duration // the time per record of the last slow call that was not short
 	hasFailed   bool          // the last call was slow and has failed
 	misjudged   int           // how many short calls in a row were slow
 	fullUntil   time.Time     // no call is short before this time
@@ -25,7 +26,8 @@ const (
 func (sc *slowCalls) reset() { *sc = slowCalls{} }
 
 // note learns from a call how long slow calls take, and whether short calls are any quicker.
-func (sc *slowCalls) note(now time.Time, took time.Duration, isShort, wasUndone bool) {
+func (sc *slowCalls) note(now time.Time, call timing, isShort, wasUndone bool) {
+	took := call.took
 	sc.hasFailed = wasUndone && took >= SlowCall
 	if took < congestedAfter {
 		if isShort {
@@ -35,6 +37,7 @@ func (sc *slowCalls) note(now time.Time, took time.Duration, isShort, wasUndone 
 	}
 	sc.took = max(took, average(sc.took, took))
 	if !isShort {
+		sc.recordTime = took / time.Duration(max(1, call.records))
 		return
 	}
 	sc.misjudged++
@@ -61,7 +64,7 @@ func (t *turns[R]) goesBeforeRetries(p *partition[R]) bool {
 //
 // A quick backlog gets short calls too, or it would advance by only its quota for each slow call.
 func (t *turns[R]) leavesOutBacklog(first, next *partition[R], work time.Duration, now time.Time) bool {
-	isQuickerBacklog := first.turns.recordTime > 0 && 4*first.turns.recordTime <= next.turns.recordTime && !first.turns.hasFailed
+	isQuickerBacklog := t.isMuchQuicker(first) && !first.turns.hasFailed
 	if !t.isOn || t.hasBacklog(first) && !isQuickerBacklog {
 		return false
 	}
@@ -69,6 +72,11 @@ func (t *turns[R]) leavesOutBacklog(first, next *partition[R], work time.Duratio
 	mayBeSlow := t.hasBacklog(next) || isSpeedUncertain || t.workOf(next) >= callTurnTime
 	isQuick := work < t.slow.took/3 && !now.Before(t.slow.fullUntil)
 	return isQuick && mayBeSlow
+}
+
+// isMuchQuicker reports whether p's records take at most a quarter of the time of those in slow calls.
+func (t *turns[R]) isMuchQuicker(p *partition[R]) bool {
+	return p.turns.recordTime > 0 && 4*p.turns.recordTime <= t.slow.recordTime
 }
 
 // waitsForBisection reports whether p's fresh records wait because a batch of several partitions has just

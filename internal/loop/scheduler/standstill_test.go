@@ -96,8 +96,8 @@ func TestQuickBacklogDoesNotWaitInALongLine(t *testing.T) {
 	s := newLongService(20, 1, 200*time.Millisecond)
 	quick := s.addBacklogs(1, backloggedTenant, 20_000)[0]
 	quick.timeOf = func(int64) time.Duration { return 100 * time.Microsecond }
-	s.clock.after(5*time.Minute, func() { assert.Equal(t, 20_000, quick.calls) })
 	s.run()
+	assert.Less(t, quick.standstill, time.Minute)
 }
 
 // Each burst is several times the partition's share of the buffer, and 20 ms of work.

@@ -80,7 +80,8 @@ func (t *turns[R]) timeOfTurns(n int) time.Duration {
 // turnLimit returns how much time a partition's calls may use before its turn ends. A quick partition gets as much as a
 // slow one takes, unless the turns of all partitions would then outlast maxStandstill.
 func (t *turns[R]) turnLimit(partitions int) time.Duration {
-	return min(t.longestTurn(), maxStandstill*time.Duration(t.concurrency)/time.Duration(max(1, partitions)))
+	longestAllowed := maxStandstill * time.Duration(t.concurrency) / time.Duration(max(1, partitions))
+	return min(t.longestTurn(), longestAllowed-t.slow.took) // the turn's last call may begin just before the limit
 }
 
 // setCongested turns the ranking on or off after a check for congestion, and ranks all partitions again.
@@ -233,8 +234,9 @@ func (p *partition[R]) exceedsQuota() bool { return p.quota.isReached || len(p.a
 // hasBacklog reports whether p cannot be expected to finish its records soon.
 func (t *turns[R]) hasBacklog(p *partition[R]) bool {
 	hasManyUntried := p.turns.recordTime == 0 && p.queued > t.maxRecords
-	isQuickBurst := p.turns.recordTime > 0 && int64(p.queued)+p.lag() < int64(callTurnTime/p.turns.recordTime)
-	hasWorkOutside := p.exceedsQuota() && !isQuickBurst
+	isQuickBurst := t.isMuchQuicker(p) && int64(p.queued)+p.lag() < int64(callTurnTime/p.turns.recordTime)
+	waitsForFetch := p.admission.mode != fetching
+	hasWorkOutside := (p.exceedsQuota() || waitsForFetch) && !isQuickBurst
 	return p.turns.hasFailed || hasWorkOutside || t.workOf(p) >= SlowCall || hasManyUntried
 }
 
@@ -261,7 +263,8 @@ func (t *turns[R]) rotate(first *Record[R], now time.Time, firstOf runnable[R]) 
 // chargeTo, means that the call was undone.
 func (t *turns[R]) charge(c *Call[R], now time.Time, partitions []*partition[R]) {
 	wasUndone := c.state == callFinished
-	t.slow.note(now, now.Sub(c.Began), c.isShort, wasUndone)
+	took := now.Sub(c.Began)
+	t.slow.note(now, timing{records: len(c.records), took: took}, c.isShort, wasUndone)
 	if t.slow.hasFailed || c.isRotation {
 		t.rotatedAt = now
 	}
@@ -271,7 +274,6 @@ func (t *turns[R]) charge(c *Call[R], now time.Time, partitions []*partition[R])
 		}
 		return // it is not known yet whose failure this is
 	}
-	took := now.Sub(c.Began)
 	mean := max(1, took/time.Duration(max(1, len(c.records))))
 	expectedOf := func(r *Record[R]) time.Duration { return cmp.Or(r.partition.turns.recordTime, mean) }
 	var expected time.Duration

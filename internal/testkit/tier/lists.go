@@ -63,7 +63,7 @@ var longScenarios = list{
 		"TestSinkInAnOutageLocksNoMoreRecordsNearTheDeliveryLimit",
 		"TestSinkWithAPrimaryKeyGetsPastARunAcrossTheEndOfTheWindow",
 	},
-	"txnloop/internal/scorecard": {"TestBadRecords", "TestScorecard"},
+	"txnloop/internal/scorecard": {"TestBadRecords", "TestLiveHeapStaysWithinTheDocumentedLimit", "TestScorecard"},
 	"internal/doctest":           {"TestDuplicateThatWaitsOutALongWeekendIsDropped"},
 	"txnsession": {
 		"TestBeginAvoidsTheLastEpochOnKafka40",

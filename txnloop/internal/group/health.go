@@ -167,10 +167,10 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	ends, err := ms.listOwned(ctx, ms.isolationLevel(), request.Latest, all)
 	listing.Wait()
 	var heldErr error
-	patience := ms.longestFetchWait()
+	patience := max(sources.CheckTimeout, ms.longestFetchWait())
 	ms.mu.Lock()
 	isPolling := ms.interruptPoll != nil && !ms.inCallback
-	isStarved := isPolling && time.Since(ms.pollSince) >= max(sources.CheckTimeout, patience)
+	isStarved := isPolling && time.Since(ms.pollSince) >= patience
 	waiting := make(map[*assignment]bool) // see checkLogStarts
 	for key, a := range ms.owned.partitions {
 		// A partition is waiting if it had records to fetch at the last check, and no poll has returned any since.

@@ -47,7 +47,7 @@ type assignment struct {
 	unverified *seek // the last seek, until a record has followed it; otherwise nil
 	noSeekUpTo int64 // the target of the last seek that was undone, up to which no other is tried
 
-	waitingSince time.Time // the last health check at which no records were known to wait for a fetch
+	waitingSince time.Time // the last resume, or health check at which no records were known to wait for a fetch
 
 	heldAt    int64     // the offset at which an open transaction holds back the fetches
 	heldSince time.Time // when a health check first saw that; zero if no transaction holds them back

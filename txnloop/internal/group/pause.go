@@ -2,6 +2,7 @@ package group
 
 import (
 	"sync/atomic"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -108,6 +109,7 @@ func (h hooks) OnFetchRecordBuffered(r *kgo.Record) {
 func (s *Source) ResumeFetch(id scheduler.PartitionID) {
 	s.withAssignment(id, func(ms *membership, a *assignment) {
 		ms.setPause(a, notPaused)
+		a.waitingSince = time.Now() // or a health check could count the pause as a wait for the broker
 		if a.rewindTo != nil {
 			ms.mustRewind = true
 			ms.interrupt()
