@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/txnloop"
 )
 
 // wireMeter counts the bytes of requests and responses by API key.

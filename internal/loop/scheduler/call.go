@@ -37,6 +37,7 @@ type Call[R comparable] struct {
 	records          []*Record[R] // its buffered records; once it is processed, only the accepted and rejected ones
 	bytes            int64        // the size of its input
 	output           int64        // the size of the output that it holds
+	ownBytes         int64        // Config.CallBytes once it is processed, and 0 before
 	wanted           int64        // the bytes of its last request for room; 0 if it has made none
 	isRotation       bool         // it serves a backlog, or the partition that has waited longest: see turns.rotate
 	isShort          bool         // it has left out a backlog in order to be quick: see turns.leavesOutBacklog

@@ -130,7 +130,8 @@ func (s *Scheduler[R]) requeueUnprocessed(c *Call[R], res *Result[R]) (others []
 // markProcessed marks a call and its records as processed, and lets their successors run.
 func (s *Scheduler[R]) markProcessed(c *Call[R]) {
 	c.state = callProcessed
-	s.buffer.addCall(s.cfg.CallBytes)
+	c.ownBytes = s.cfg.CallBytes
+	s.buffer.addCall(c.ownBytes)
 	for _, r := range c.records {
 		r.state = processed
 		r.partition.gaps.noteResult()
@@ -153,10 +154,7 @@ func (s *Scheduler[R]) finish(c *Call[R]) {
 	}
 	s.probes.removeTrial(c)
 	s.spacing.remove(c)
-	wasProcessed := c.state >= callProcessed && c.state < callFinished
-	if wasProcessed {
-		s.buffer.addCall(-s.cfg.CallBytes)
-	}
+	s.buffer.addCall(-c.ownBytes)
 	c.state = callFinished
 	s.holdOutput(c, -c.output)
 }
