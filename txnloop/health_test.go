@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
@@ -55,5 +56,21 @@ func TestStatusSaysThatALeaderRefusesConnections(t *testing.T) {
 		k.pass(reportLimit)
 		require.ErrorIs(k, p.Status().Err, syscall.ECONNREFUSED)
 		require.ErrorContains(k, p.Status().Err, `partition 0 of topic "in"`)
+	})
+}
+
+// A resumed partition waits for the fetch in flight, which the broker holds for the idle partition.
+func TestPartitionThatWasJustResumedIsHealthy(t *testing.T) {
+	on(t, []setup{cooperative}, 3, func(k *kit) {
+		for range 20 {
+			k.upload(0, 3, nil)
+			k.upload(1, 3, nil)
+		}
+		p := k.process()
+		p.run(k.consumerGroup(kgo.FetchMaxWait(2*time.Second)), k.taking(2300*time.Millisecond), txnloop.MaxRecords(1), txnloop.MaxBufferedBytes(8000))
+		k.pass(4 * time.Minute)
+		require.NoError(k, p.stop())
+		require.Greater(k, p.Stats().Records, int64(50))
+		require.Empty(k, p.failures)
 	})
 }

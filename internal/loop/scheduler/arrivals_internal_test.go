@@ -225,3 +225,49 @@ func TestBacklogsThatGetNoRecordsGiveUpTheirPlace(t *testing.T) {
 	f.feed(span{partition: 1, to: 100, logEnd: 1e6, sourceBytes: 100_000})
 	assert.Equal(t, len(f.partitions), f.admission.pausedPartitions, "once the room is used up")
 }
+
+// Partition 0 takes all the room for backlogs. Of the others, 1 has a large backlog, 2 a small one, and 3 keeps up.
+func TestWhichPartitionsAreFetchedWithoutRoom(t *testing.T) {
+	f := newFeeder(4, 400_000)
+	f.holdsCalls = true
+	f.feed(span{to: 100, logEnd: 1e6})
+	f.pass(2 * time.Second)
+	f.feed(span{from: 100, to: 400, logEnd: 1e6})
+	e := Fetched[*payload]{PartBytes: f.partBytes}
+	for i, end := range []int64{1e6, 1e6, 40, 10} {
+		e.Ends = append(e.Ends, Offset{Partition: f.partitions[i].id, Position: Position{Offset: end}})
+	}
+	fetched := func() (indexes []int32) {
+		for _, p := range f.partitions {
+			if p.admission.mode == fetching {
+				indexes = append(indexes, p.id.Index)
+			}
+		}
+		return indexes
+	}
+	f.post(e)
+	assert.Equal(t, []int32{2, 3}, fetched())
+
+	e.HeldBytes = 100_000
+	f.post(e)
+	assert.Equal(t, []int32{3}, fetched(), "once the room for small backlogs is gone too")
+}
+
+func TestMixedCallIsDividedByTheSpeedsOfItsPartitions(t *testing.T) {
+	f := newFeeder(2, 400_000)
+	quick, slow := f.partitions[0], f.partitions[1]
+	quick.turns.recordTime = time.Millisecond
+	slow.turns.recordTime = 99 * time.Millisecond
+	quick.admission.logEnd = 1e6
+	slow.admission.logEnd = 1e6
+	c := &Call[*payload]{Began: f.clock, records: []*Record[*payload]{{partition: quick}, {partition: slow}}}
+	f.turns.charge(c, f.clock.Add(200*time.Millisecond), f.partitions)
+	assert.InEpsilon(t, 2*time.Millisecond, quick.turns.used, 0.01)
+	assert.InEpsilon(t, 198*time.Millisecond, slow.turns.used, 0.01)
+
+	before := quick.turns.recordTime
+	slow.quota.isReached = true
+	f.turns.charge(c, f.clock.Add(time.Minute), f.partitions)
+	assert.Equal(t, before, quick.turns.recordTime, "a slow call is not blamed on a partition that it has finished")
+	assert.Greater(t, slow.turns.recordTime, time.Second)
+}

@@ -113,3 +113,14 @@ func TestQuickBurstsDoNotWaitForTheTurnsOfBacklogs(t *testing.T) {
 	}
 	s.run()
 }
+
+// They would all become overdue together, and the last would then wait for the turns of all the others.
+func TestBacklogsThatBeginTogetherStandStillNoLonger(t *testing.T) {
+	s := newLongService(120, 1, 50*time.Millisecond)
+	for _, b := range s.tenants {
+		b.end = 1
+		s.clock.after(10*time.Second, func() { b.end = 1e6 })
+	}
+	s.run()
+	assert.LessOrEqual(t, s.longestStandstill(), 5*time.Minute)
+}

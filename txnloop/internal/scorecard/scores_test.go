@@ -57,11 +57,12 @@ var noise = card{
 	"batch-p200-small-batches": {buffer: 2},
 	"zipf-p12-c16":             {fetched: 2},
 	"zipf-p48-c256-delay":      {speed: 2, fetched: 2},
-	"share-p12-c16-members":    {speed: 8},
+	"share-p12-c16-members":    {speed: 8, standstill: 2},
+	"one-key-p100-c128":        {speed: 3, fetched: 3, requests: 5, heap: 2, standstill: 2},
 	"beside-backlog-p48":       {fetched: 2, requests: 2},
 	"beside-backlog-p12-c16":   {fetched: 2},
 	"beside-failing-p12":       {fetched: 2},
-	"share-beside-slow-c16":    {speed: 2, fetched: 2, delay: 25, requests: 5},
+	"share-beside-slow-c16":    {speed: 2, fetched: 2, delay: 25, requests: 5, standstill: 3},
 	"share-beside-failing-c16": {speed: 2},
 }
 
