@@ -59,9 +59,9 @@ func TestStatusSaysThatALeaderRefusesConnections(t *testing.T) {
 	})
 }
 
-// A resumed partition waits for the fetch in flight, which the broker holds for the idle partition.
+// A resumed partition waits for the fetch in flight, which the broker holds for the idle partitions.
 func TestPartitionThatWasJustResumedIsHealthy(t *testing.T) {
-	on(t, []setup{cooperative}, 3, func(k *kit) {
+	on(t, []setup{cooperative}, 30, func(k *kit) {
 		for range 20 {
 			k.upload(0, 3, nil)
 			k.upload(1, 3, nil)

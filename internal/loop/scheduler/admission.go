@@ -137,7 +137,8 @@ func (a *admission[R]) choosePartitions(partitions []*partition[R]) {
 	}
 	a.dropBursts()
 	fetchesAll := a.arrivals.bytes == 0 && !a.quota.isRationing() // the source's own limits are then enough
-	isWithinLimit := a.arrivals.bytes+a.sourceBytes <= a.limit()
+	// A pause makes a silent partition wait for room again, so a part that is slightly too large must not cause one.
+	hasRoomForSilent := a.arrivals.bytes+a.sourceBytes <= a.limit()+a.cfg.MaxBytes/8
 	var backlogs []*partition[R]
 	for _, p := range partitions {
 		if p.quota.isReached {
@@ -152,7 +153,7 @@ func (a *admission[R]) choosePartitions(partitions []*partition[R]) {
 			p.admission.turnRecords = 0
 			p.admission.awaitedAt = a.clock.now // its silence counts only once it has a backlog
 			a.setMode(p, fetching)
-		case isWithinLimit && a.isSilent(p): // it stays resumed
+		case hasRoomForSilent && a.isSilent(p): // it stays resumed
 		default:
 			backlogs = append(backlogs, p)
 		}

@@ -41,7 +41,7 @@ func init() {
 		flowMutant("flow/backlog-loses-its-turn-to-fetch-after-any-record", "TestQuickBacklogKeepsItsPlaceAmongSlowOnes",
 			admission, "turnRecords) > turn", "turnRecords) > 0*turn"),
 		flowMutant("flow/backlog-that-gets-no-records-keeps-its-turn-to-fetch", "TestBacklogsThatGetNoRecordsGiveUpTheirPlace",
-			admission, "case isWithinLimit &&", "case false && isWithinLimit &&"),
+			admission, "case hasRoomForSilent &&", "case false && hasRoomForSilent &&"),
 		flowMutant("flow/failing-partition-never-gives-up-fetched-records", yieldTest, yield, "isStuck := p.failing > 0 ||", "isStuck :="),
 		flowMutant("flow/partition-stuck-on-a-hot-key-never-gives-up-fetched-records", yieldTest,
 			yield, "a.congestion.isStarved()", "false"),
