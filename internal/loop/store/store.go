@@ -38,13 +38,13 @@ type Store struct {
 
 	mu       sync.Mutex // guards what follows
 	base     *Base
-	pending  map[string]*version // the newest pending version of each key, which links to the older ones
-	isClosed bool                // Close has given the base away
+	pending  versionMap // the newest pending version of each key, which links to the older ones
+	isClosed bool       // Close has given the base away
 }
 
 // New returns a store that continues with a base, or an empty one if that is nil.
 func New(lifetime time.Duration, base *Base) *Store {
-	s := &Store{lifetime: lifetime, base: base, pending: make(map[string]*version)}
+	s := &Store{lifetime: lifetime, base: base, pending: newVersionMap(0)}
 	if base == nil {
 		s.Reset()
 	}
@@ -157,11 +157,11 @@ func (s *Store) Contents() Contents {
 }
 
 // get returns a key's newest entry, whether pending or committed, or "".
-func (s *Store) get(key string) (_ keymap.Entry, isClosed bool) {
+func (s *Store) get(key []byte, hash uint64) (_ keymap.Entry, isClosed bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if v := s.pending[key]; v != nil {
+	if v := s.pending.get(s, key, hash); v != nil {
 		return v.entry, s.isClosed
 	}
-	return s.base.entries.Get(key), s.isClosed
+	return s.base.entries.Get(string(key)), s.isClosed
 }

@@ -14,7 +14,8 @@ import (
 type version struct {
 	store    *Store
 	entry    keymap.Entry
-	replaced stamp // the stamp of the entry that the key had before the call
+	hash     uint64 // the hash of the key, for a versionMap
+	replaced stamp  // the stamp of the entry that the key had before the call
 
 	// These fields let DropStep take back the last step. They are unused after Finish.
 	step   int          // the step in which entry was written
@@ -30,21 +31,16 @@ type version struct {
 // Writes is what one call has written. The caller keeps Get and Set from running concurrently.
 type Writes struct {
 	storeOf  func(partition int32) *Store
-	records  int                   // how many records the call has, and so the most keys that it can write
-	versions []version             // has room for one key per record, so that the pointers in byKey stay valid
-	byKey    map[storeKey]*version // indexes versions; nil in a call of one record, and after Finish
-	isKept   bool                  // Keep has made the versions pending
-	size     atomic.Int64          // how many bytes of the member's buffer the versions take
+	records  int          // how many records the call has, and so the most keys that it can write
+	versions []version    // has room for one key per record, so that the pointers in byKey stay valid
+	byKey    versionMap   // indexes versions; empty in a call of one record, and after Finish
+	isKept   bool         // Keep has made the versions pending
+	size     atomic.Int64 // how many bytes of the member's buffer the versions take
 
 	// These fields cache the last lookup in a store. Set usually follows a Get of the same key, and then needs no other.
 	lastStore *Store
 	lastKey   []byte
 	lastEntry keymap.Entry
-}
-
-type storeKey struct {
-	store *Store
-	key   string
 }
 
 // NewWrites returns the empty writes of a call with a number of records. storeOf returns the store of a partition.
@@ -59,11 +55,12 @@ var ErrClosed = errors.New("the member has lost the partition, and the call will
 // not change during the call.
 func (w *Writes) Get(partition int32, key []byte, now func() time.Time) (keymap.Entry, error) {
 	s := w.storeOf(partition)
+	hash := hashOf(key)
 	var e keymap.Entry
-	if v := w.find(s, key); v != nil {
+	if v := w.find(s, key, hash); v != nil {
 		e = v.entry
 	} else {
-		isClosed := w.lookUp(s, key)
+		isClosed := w.lookUp(s, key, hash)
 		if isClosed {
 			return "", ErrClosed
 		}
@@ -80,28 +77,29 @@ func (w *Writes) Get(partition int32, key []byte, now func() time.Time) (keymap.
 }
 
 // lookUp reads a key's newest entry in a store into w.lastEntry, and reports whether the store is closed.
-func (w *Writes) lookUp(s *Store, key []byte) (isClosed bool) {
+func (w *Writes) lookUp(s *Store, key []byte, hash uint64) (isClosed bool) {
 	w.lastStore = s
 	w.lastKey = key
-	w.lastEntry, isClosed = s.get(string(key))
+	w.lastEntry, isClosed = s.get(key, hash)
 	return isClosed
 }
 
 // find returns the version that the call has written for a key, or nil. A call of one record can reach only one key, so
 // it needs no map.
-func (w *Writes) find(s *Store, key []byte) *version {
+func (w *Writes) find(s *Store, key []byte, hash uint64) *version {
 	if w.records == 1 && len(w.versions) == 1 {
 		return &w.versions[0]
 	}
-	return w.byKey[storeKey{s, string(key)}]
+	return w.byKey.get(s, key, hash)
 }
 
 // Set writes a copy of the value for a key. A nil value deletes the key. step must not be less than in the previous
 // Set: see [Writes.DropStep].
 func (w *Writes) Set(partition int32, key, value []byte, now time.Time, step int) {
 	s := w.storeOf(partition)
+	hash := hashOf(key)
 	e := newEntry(key, value, now)
-	if v := w.find(s, key); v != nil {
+	if v := w.find(s, key, hash); v != nil {
 		if v.step != step {
 			v.step = step
 			v.before = v.entry
@@ -113,17 +111,17 @@ func (w *Writes) Set(partition int32, key, value []byte, now time.Time, step int
 	w.size.Add(sizeOf(e))
 	isCached := w.lastStore == s && bytes.Equal(w.lastKey, key)
 	if !isCached {
-		w.lookUp(s, key)
+		w.lookUp(s, key, hash)
 	}
 	if w.versions == nil {
 		w.versions = make([]version, 0, w.records)
 		if w.records > 1 {
-			w.byKey = make(map[storeKey]*version, w.records)
+			w.byKey = newVersionMap(w.records)
 		}
 	}
-	w.versions = append(w.versions, version{store: s, entry: e, replaced: stampOf(w.lastEntry), step: step})
-	if w.byKey != nil {
-		w.byKey[storeKey{s, e.Key()}] = &w.versions[len(w.versions)-1]
+	w.versions = append(w.versions, version{store: s, entry: e, hash: hash, replaced: stampOf(w.lastEntry), step: step})
+	if w.records > 1 {
+		w.byKey.put(&w.versions[len(w.versions)-1])
 	}
 }
 
@@ -149,7 +147,7 @@ func (w *Writes) Size() int64 { return w.size.Load() }
 
 // Finish frees what only a running call needs, and returns how much of the buffer the call's writes take.
 func (w *Writes) Finish() (size int64) {
-	w.byKey = nil
+	w.byKey = versionMap{}
 	w.lastKey = nil
 	w.lastEntry = ""
 	if len(w.versions) < cap(w.versions)/2 {
@@ -168,10 +166,8 @@ func (w *Writes) Keep() {
 	for i := range w.versions {
 		v := &w.versions[i]
 		s := v.store
-		key := v.entry.Key()
 		s.mu.Lock()
-		v.previous = s.pending[key]
-		s.pending[key] = v
+		v.previous = s.pending.put(v)
 		s.mu.Unlock()
 	}
 }
@@ -193,16 +189,14 @@ func (w *Writes) Discard() {
 // Otherwise v stays in the key's chain, and is skipped when the newer ones end.
 func (s *Store) endLocked(v *version) {
 	v.hasEnded = true
-	key := v.entry.Key()
-	if s.pending[key] != v {
+	wasNewest := s.pending.remove(v)
+	if !wasNewest {
 		return
 	}
 	for v != nil && v.hasEnded {
 		v = v.previous
 	}
-	if v == nil {
-		delete(s.pending, key)
-	} else {
-		s.pending[key] = v
+	if v != nil {
+		s.pending.put(v)
 	}
 }
