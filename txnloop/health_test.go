@@ -62,12 +62,13 @@ func TestStatusSaysThatALeaderRefusesConnections(t *testing.T) {
 // A resumed partition waits for the fetch in flight, which the broker holds for the idle partitions.
 func TestPartitionThatWasJustResumedIsHealthy(t *testing.T) {
 	on(t, []setup{cooperative}, 30, func(k *kit) {
-		for range 20 {
-			k.upload(0, 3, nil)
-			k.upload(1, 3, nil)
+		for range 100 {
+			k.upload(0, 1, nil)
 		}
 		p := k.process()
-		p.run(k.consumerGroup(kgo.FetchMaxWait(2*time.Second)), k.taking(2300*time.Millisecond), txnloop.MaxRecords(1), txnloop.MaxBufferedBytes(8000))
+		const cycle = 4100 * time.Millisecond // of a pause and a resume; it drifts past the health checks
+		source := k.consumerGroup(kgo.FetchMaxWait(cycle/3), kgo.FetchMaxPartitionBytes(1))
+		p.run(source, k.taking(cycle), txnloop.MaxRecords(1), txnloop.MaxBufferedBytes(8000))
 		k.pass(4 * time.Minute)
 		require.NoError(k, p.stop())
 		require.Greater(k, p.Stats().Records, int64(50))

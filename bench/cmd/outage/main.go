@@ -71,10 +71,10 @@ func run(t *testing.T, cfg config) {
 				var r result
 				synctest.Test(t, func(t *testing.T) { r = simulate(t, cfg) })
 				fmt.Printf("| %d | %d | %d | %d | %d | %d | %d | %d | %.2f | %.2f | %.0f |\n", cfg.partitions, cfg.concurrency, cfg.minutes,
-					r.records, r.failedCalls, r.outage.heap/mib, r.catchUp.heap/mib, cfg.bound()/mib,
+					r.records, r.failedCalls, r.outage.heap/mib, r.catchUp.heap/mib, bound/mib,
 					r.outage.cpu.Seconds(), r.catchUp.cpu.Seconds(), r.catchUp.took.Seconds())
-				if peak := max(r.outage.heap, r.catchUp.heap); peak > cfg.bound() {
-					t.Errorf("%+v: a heap of %d MiB exceeds the bound of %d MiB", cfg, peak/mib, cfg.bound()/mib)
+				if peak := max(r.outage.heap, r.catchUp.heap); peak > bound {
+					t.Errorf("%+v: a heap of %d MiB exceeds the bound of %d MiB", cfg, peak/mib, bound/mib)
 				}
 			}
 		}
@@ -83,12 +83,8 @@ func run(t *testing.T, cfg config) {
 
 func (c config) outage() time.Duration { return time.Duration(c.minutes) * time.Minute }
 
-// bound returns twice MaxBufferedBytes, plus the one fetch response that kgo buffers per broker. All
-// limits are the defaults.
-func (c config) bound() int64 {
-	const maxBufferedBytes, fetchMaxBytes, fetchMaxPartitionBytes = 64 * mib, 50 * mib, mib
-	return 2*maxBufferedBytes + min(fetchMaxBytes, int64(c.partitions)*fetchMaxPartitionBytes)
-}
+// bound is the formula of docs/operations.md for the default buffer, one broker and batches of a megabyte. It allows 2 MiB for a call.
+const bound = (2*64 + 2 + 4 + 2) * mib
 
 func check(t *testing.T, err error) {
 	t.Helper()

@@ -17,6 +17,8 @@ type Fetch struct {
 	ListsEnds bool
 	// Parts limits what a consumer group's source requests from the brokers from now on.
 	Parts PartLimit
+	// AllowsLargeResponses gives a consumer group's source more memory, because no records wait in the member.
+	AllowsLargeResponses bool
 	// Locks, if set, is how many records each broker of a share group may lock, even if that splits a
 	// batch. The source then does not fetch ahead.
 	Locks int

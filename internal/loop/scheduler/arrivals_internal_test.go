@@ -222,7 +222,7 @@ func TestBacklogsThatGetNoRecordsGiveUpTheirPlace(t *testing.T) {
 		f.pass(3 * time.Second)
 	}
 
-	f.feed(span{partition: 1, to: 100, logEnd: 1e6, sourceBytes: 100_000})
+	f.feed(span{partition: 1, to: 100, logEnd: 1e6, sourceBytes: 150_000})
 	assert.Equal(t, len(f.partitions), f.admission.pausedPartitions, "once the room is used up")
 }
 

@@ -15,7 +15,8 @@ type congestion struct {
 	idleChecks  int       // how many checks in a row have found at least half of the concurrent calls idle
 	hasAdvised  bool      // the application has got [GapsLimitSpeed]
 
-	committedBytes int64 // how much input was committed in the current interval
+	committedBytes   int64 // how much input was committed in the current interval
+	outrunsResponses bool  // the last check found no congestion, and half of MaxBytes committed per second
 }
 
 // congestedAfter is how long records may wait, here or in the source.
@@ -51,7 +52,10 @@ func (c *congestion) endInterval(areCallsIdle bool) {
 	}
 }
 
-func (c *congestion) setCongested(isCongested bool) { c.isCongested = isCongested }
+func (c *congestion) setCongested(isCongested bool, maxBytes int64) {
+	c.isCongested = isCongested
+	c.outrunsResponses = !isCongested && c.bytesPerSecond() >= maxBytes/2
+}
 
 // noteTurnover records that the source has returned all that it held: see [Fetched.Turnover].
 func (c *congestion) noteTurnover() { c.staleChecks = 0 }
@@ -72,11 +76,12 @@ func (c *congestion) isTurnoverLate(maxBytes int64) bool {
 	return c.staleChecks >= 1
 }
 
-// isFast reports whether the member commits a quarter of MaxBytes in a second. It runs only during a check, when
-// committedBytes covers a whole interval.
-func (c *congestion) isFast(maxBytes int64) bool {
-	bytesPerSecond := c.committedBytes * int64(time.Second/congestedAfter)
-	return bytesPerSecond >= maxBytes/4
+// isFast reports whether the member commits a quarter of MaxBytes in a second.
+func (c *congestion) isFast(maxBytes int64) bool { return c.bytesPerSecond() >= maxBytes/4 }
+
+// bytesPerSecond returns the rate of committed input. It runs only during a check, when committedBytes covers a whole interval.
+func (c *congestion) bytesPerSecond() int64 {
+	return c.committedBytes * int64(time.Second/congestedAfter)
 }
 
 // checkCongestion runs the check for congestion if it is due, and schedules the next one.
@@ -102,7 +107,7 @@ func (s *Scheduler[R]) measureCongestion() {
 	s.congestion.endInterval(areCallsIdle)
 	s.adviseOnGaps()
 	isSourceStale := s.hasMore() && s.congestion.isTurnoverLate(s.cfg.MaxBytes)
-	s.congestion.setCongested(isSourceStale || s.hasWaitedSince(s.congestion.checkedSeq))
+	s.congestion.setCongested(isSourceStale || s.hasWaitedSince(s.congestion.checkedSeq), s.cfg.MaxBytes)
 	s.turns.setCongested(s.congestion.isCongested, s.partitions)
 	for _, p := range s.partitions {
 		p.lead.reset() // a key may have become slower

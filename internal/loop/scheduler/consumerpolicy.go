@@ -32,7 +32,7 @@ func (cp consumerPolicy[R]) recordsToFetch() int {
 func (cp consumerPolicy[R]) planFetch(records int) Fetch {
 	s := cp.s
 	if !s.quota.isRationing() {
-		return Fetch{Records: records, Bytes: cp.freeBytes()}
+		return Fetch{Records: records, Bytes: cp.freeBytes(), AllowsLargeResponses: s.congestion.outrunsResponses}
 	}
 	listsEnds := s.admission.takeNeedForEnds()
 	// A poll should not span several partitions' megabytes.

@@ -122,3 +122,12 @@ func TestSlowCallOfOthersMakesNoBacklogOfAQuickPartition(t *testing.T) {
 	s.clock.after(45*time.Second, func() { assert.Equal(t, 401, quick.calls) })
 	s.run()
 }
+
+func TestOnlyAFastMemberAllowsLargeResponses(t *testing.T) {
+	for recordTime, allows := range map[time.Duration]bool{100 * time.Microsecond: true, time.Millisecond: false} {
+		s := newCrowdedService(1)
+		s.addBacklogs(1, backloggedTenant, 50_000)[0].timeOf = func(int64) time.Duration { return recordTime }
+		s.clock.after(3*time.Second, func() { assert.Equal(t, allows, s.fetch.AllowsLargeResponses, recordTime) })
+		s.run()
+	}
+}

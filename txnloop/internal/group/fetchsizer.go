@@ -29,6 +29,7 @@ type fetchSizer struct {
 	wanted    fetchLimits // the limits that memory allows
 	limits    fetchLimits // the lower of most and wanted, as last given to the client
 	partLimit scheduler.PartLimit
+	isDoubled bool // the responses may take twice heldBytes, which saves a fast member round trips and garbage collections
 	meter     shapeMeter
 	overhead  int                 // the memory of a recent record besides its bytes
 	brokers   map[int32]time.Time // when each broker last responded, within sizingPeriod
@@ -69,13 +70,13 @@ func (s *fetchSizer) control(client *kgo.Client) {
 	s.resize()
 }
 
-func (s *fetchSizer) setPartLimit(limit scheduler.PartLimit) {
+// follow applies what the scheduler asks for.
+func (s *fetchSizer) follow(f scheduler.Fetch) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if limit != s.partLimit {
-		s.partLimit = limit
-		s.resize()
-	}
+	s.partLimit = f.Parts
+	s.isDoubled = f.AllowsLargeResponses
+	s.resize()
 }
 
 // noteResponse records that a broker is fetched from, and whether it is busy.
@@ -125,7 +126,7 @@ func (s *fetchSizer) expectedPart() int64 {
 
 // sharingBrokers returns among how many brokers heldBytes is divided. Those with small responses count less, or one busy
 // partition in a large cluster would get a tiny limit. If they all get a burst at the same moment, their responses take three
-// times heldBytes, which the scheduler has room for. s.mu is held.
+// times as much, which a member without a backlog has room for. s.mu is held.
 func (s *fetchSizer) sharingBrokers() int64 {
 	oneThird := (len(s.brokers) + 2) / 3
 	return int64(max(1, len(s.busy), oneThird))
@@ -144,6 +145,9 @@ func (s *fetchSizer) wireBudget() int64 {
 func (s *fetchSizer) resize() {
 	shape := s.meter.shape()
 	response := s.wireBudget() / s.sharingBrokers()
+	if s.isDoubled && s.meter.isRecent() {
+		response *= 2
+	}
 	if response > shape.batchBytes {
 		batches := (response + shape.batchBytes - 1) / shape.batchBytes
 		response = batches * shape.batchBytes // so that it cuts through no batch, if all are of one size

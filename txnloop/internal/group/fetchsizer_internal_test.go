@@ -42,6 +42,8 @@ func TestResponsesAreSmallUntilTheirExpansionIsKnown(t *testing.T) {
 		assert.EqualValues(t, mib/2, s.limits.response)
 		s.receive(0, mib/2, 4)
 		assert.Equal(t, fetchLimits{response: 4 * mib, part: mib}, s.limits)
+		s.follow(scheduler.Fetch{AllowsLargeResponses: true})
+		assert.EqualValues(t, 8*mib, s.limits.response)
 		time.Sleep(sizingPeriod) // the bubble's clock
 		s.receive(0, 0, 0)
 		assert.EqualValues(t, mib/2, s.limits.response, "after a quiet time")
@@ -96,7 +98,7 @@ func TestPartsAreWholeBatches(t *testing.T) {
 		for limit, batches := range map[scheduler.PartLimit]int64{
 			{}: 64, {Bytes: 48 * mib}: 64, {Bytes: mib + 1000}: 16, {Bytes: 1}: minBatchesPerPart, {Bytes: 1, IsStrict: true}: 1,
 		} {
-			s.setPartLimit(limit)
+			s.follow(scheduler.Fetch{Parts: limit})
 			assert.Equal(t, batches*testBatchBytes, s.limits.part, "%+v", limit)
 			assert.Equal(t, 4*s.limits.part, s.expectedPart())
 		}

@@ -41,7 +41,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	defer interrupt()
 	defer context.AfterFunc(ctx, interrupt)()
 	defer ms.cl.AllowRebalance()
-	ms.sizer.setPartLimit(f.Parts)
+	ms.sizer.follow(f)
 	ms.beginPoll(interrupt)
 	if f.ListsEnds {
 		ms.listEnds(pollCtx)
