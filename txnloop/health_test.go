@@ -62,8 +62,8 @@ func TestStatusSaysThatALeaderRefusesConnections(t *testing.T) {
 // A resumed partition waits for the fetch in flight, which the broker holds for the idle partitions.
 func TestPartitionThatWasJustResumedIsHealthy(t *testing.T) {
 	on(t, []setup{cooperative}, 30, func(k *kit) {
-		for range 100 {
-			k.upload(0, 1, nil)
+		for i := range int32(120) {
+			k.upload(i%3, 1, nil)
 		}
 		p := k.process()
 		const cycle = 4100 * time.Millisecond // of a pause and a resume; it drifts past the health checks
