@@ -93,8 +93,10 @@ func CommitPastGaps() Opt { return opt(func(c *config) { c.commitsPastGaps = tru
 //
 // Fetching stops at the limit, but the output of one running call may exceed it. Partitions that are
 // failing or have a backlog share at most three quarters of the limit, which leaves room for the
-// others to continue. Each partition can still hold at least two records. Fetched records that wait
-// for room take up to as much again. For that, a consumer group lowers kgo's fetch limits.
+// others to continue. Each partition can still hold at least two records.
+//
+// In a consumer group, the fetched records that wait for room take about as much again, plus one batch
+// per broker. The loop lowers kgo's fetch limits to keep them within that.
 func MaxBufferedBytes(n int64) Opt { return opt(func(c *config) { c.maxBufferedBytes = n }) }
 
 // MaxRecords limits the number of records in a handler call. In a share group, it also limits each

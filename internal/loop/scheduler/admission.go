@@ -7,7 +7,7 @@ import (
 )
 
 // admission decides which partitions a consumer group fetches, so that [arrivals] stay limited and a healthy partition's
-// bytes are fetched once (rule 10).
+// bytes are normally fetched once (rule 10).
 //
 //   - A partition that has arrivals is not fetched.
 //   - A partition that keeps up is always fetched. So are those with the smallest backlogs, from a separate budget, because

@@ -89,7 +89,8 @@ func (s *Scheduler[R]) holdOutput(c *Call[R], bytes int64) {
 // holdsTooMuchOutput reports whether only p's oldest record may start.
 //
 // That is so once output takes half of MaxBytes, or that of partitions with a failing record a quarter. Partitions with
-// little output share another quarter. A share group waits for the next commit instead: see mayStartCall.
+// little output share another quarter. It is also so for all partitions once many processed calls take the buffer's
+// memory beyond twice MaxBytes. A share group waits for the next commit instead: see mayStartCall.
 func (s *Scheduler[R]) holdsTooMuchOutput(p *partition[R]) bool {
 	quarter := s.cfg.MaxBytes / 4
 	doResultsFillMemory := s.buffer.calls > quarter && s.buffer.memory()/2 > s.cfg.MaxBytes

@@ -11,7 +11,7 @@ package scheduler
 // too, for calls that run out of time: see shrinkCallsIfCut. Both apply only with [Config.StopsAtRecord], since an
 // application that takes batches may depend on full ones.
 type callSize struct {
-	records int // the most records that a call takes from the partition's first one on; 0 means no limit
+	records int // the most records in a call, counted from the partition's first if the size is a partition's; 0 means no limit
 }
 
 const minCallSize = 4

@@ -27,7 +27,7 @@
 //  10. A slow, failing or backlogged partition delays no other by more than two seconds and one call
 //     (a share group promises that only beside failing partitions):
 //     see turns.go, slowcalls.go, bufferquota.go, skips.go and backoff.go. Partitions with a backlog take
-//     turns. None stands still for more than five minutes, or one call per partition: see yield.go. Apart from
+//     turns. No healthy one stands still for more than five minutes, or one call per partition: see yield.go. Apart from
 //     that, a healthy partition is fetched once: see admission.go.
 //  11. A call that has succeeded is repeated only after an abort or a lost partition, or as a probe.
 //     Where that costs no speed, keys run only as far ahead as a drain can close the gaps: see keylead.go.

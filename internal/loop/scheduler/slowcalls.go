@@ -14,7 +14,14 @@ type slowCalls struct {
 	misjudged   int           // how many short calls in a row were slow
 	fullUntil   time.Time     // no call is short before this time
 	bisectUntil time.Time     // until this time, backlogs wait for a bisection: see waitsForBisection
+
+	recent   time.Duration // like took, but 0 once calls have been quick for slowCallMemory
+	recentAt time.Time     // when the last slow call returned
 }
+
+// slowCallMemory is how long a slow call predicts the length of turns. Otherwise one timeout would make backlogs overdue for
+// the rest of the congestion.
+const slowCallMemory = 5 * time.Second
 
 // After maxMisjudged, only one call in about fullCalls is short, until one is quick again. If every call
 // takes a second, trying each of a hundred partitions alone would take a hundred seconds.
@@ -30,12 +37,17 @@ func (sc *slowCalls) note(now time.Time, call timing, isShort, wasUndone bool) {
 	took := call.took
 	sc.hasFailed = wasUndone && took >= SlowCall
 	if took < congestedAfter {
+		if now.Sub(sc.recentAt) > slowCallMemory {
+			sc.recent = 0
+		}
 		if isShort {
 			sc.misjudged = 0
 		}
 		return
 	}
 	sc.took = max(took, average(sc.took, took))
+	sc.recent = max(took, average(sc.recent, took))
+	sc.recentAt = now
 	if !isShort {
 		sc.recordTime = took / time.Duration(max(1, call.records))
 		return

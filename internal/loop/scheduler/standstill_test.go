@@ -124,3 +124,15 @@ func TestBacklogsThatBeginTogetherStandStillNoLonger(t *testing.T) {
 	s.run()
 	assert.LessOrEqual(t, s.longestStandstill(), 5*time.Minute)
 }
+
+func TestOneSlowCallCausesNoLastingRefetches(t *testing.T) {
+	s := newLongService(20, 1, 4*time.Millisecond)
+	s.tenants[0].timeOf = func(offset int64) time.Duration {
+		if offset == 1000 {
+			return 30 * time.Second
+		}
+		return 4 * time.Millisecond
+	}
+	s.run()
+	assert.Less(t, s.fetchedAgain(), s.fetched/10)
+}

@@ -70,7 +70,7 @@ type partitionTurns struct {
 const callTurnTime = 250 * time.Millisecond
 
 // longestTurn returns about how long the longest turn takes, since no turn ends during a call.
-func (t *turns[R]) longestTurn() time.Duration { return max(callTurnTime, t.slow.took) }
+func (t *turns[R]) longestTurn() time.Duration { return max(callTurnTime, t.slow.recent) }
 
 // timeOfTurns returns about how long it can take until each of n partitions has had a turn.
 func (t *turns[R]) timeOfTurns(n int) time.Duration {
@@ -80,8 +80,9 @@ func (t *turns[R]) timeOfTurns(n int) time.Duration {
 // turnLimit returns how much time a partition's calls may use before its turn ends. A quick partition gets as much as a
 // slow one takes, unless the turns of all partitions would then outlast maxStandstill.
 func (t *turns[R]) turnLimit(partitions int) time.Duration {
-	longestAllowed := maxStandstill * time.Duration(t.concurrency) / time.Duration(max(1, partitions))
-	return min(t.longestTurn(), longestAllowed-t.slow.took) // the turn's last call may begin just before the limit
+	turnsInARow := max(1, partitions/t.concurrency)
+	longestAllowed := maxStandstill / time.Duration(turnsInARow)
+	return min(t.longestTurn(), longestAllowed-t.slow.recent) // the turn's last call may begin just before the limit
 }
 
 // setCongested turns the ranking on or off after a check for congestion, and ranks all partitions again.

@@ -60,6 +60,7 @@ func init() {
 		flowMutant("flow/quick-backlog-waits-in-a-long-line", "TestQuickBacklogDoesNotWaitInALongLine", yield, "return 0", "return patience"),
 		flowMutant("flow/quick-burst-counts-as-a-backlog", "TestQuickBurstsDoNotWaitForTheTurnsOfBacklogs", turns, "isQuickBurst := t", "isQuickBurst := false && t"),
 		flowMutant("flow/fast-member-gets-small-responses", "TestOnlyAFastMemberAllowsLargeResponses", policy, "s.congestion.outrunsResponses", "false"),
+		flowMutant("flow/one-slow-call-keeps-backlogs-overdue", "TestOneSlowCallCausesNoLastingRefetches", slowCalls, "sc.recent = 0", ""),
 		flowMutant("flow/results-take-no-room", heapTest, "buffer.go", "b.bytes + b.calls", "b.bytes").in(scorecard),
 		flowMutant("flow/slow-call-copies-the-whole-buffer", heapTest, "calldone.go", "s.shrinkCallsIfCut(c)", "").in(scorecard),
 		flowMutant("flow/backlog-loses-its-place-while-it-is-fetched", ownTimeTest, turns, "if p.lag() == 0", "if true"),

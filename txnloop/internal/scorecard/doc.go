@@ -49,7 +49,8 @@
 // # Scale
 //
 // To save CPU, the workloads divide the default sizes by 16: the buffer of 64 MiB, the batches and partition
-// fetches of 1 MiB, and the responses of 50 MiB. A backlog of a few megabytes then overflows the buffer.
+// fetches of 1 MiB, and the responses of 50 MiB. The last two are upper limits, which the loop lowers to fit
+// its buffer. A backlog of a few megabytes then overflows the buffer.
 // Sizes that are constants in the loop do not shrink, so one workload divides by only 4.
 //
 // # Tolerances
