@@ -100,7 +100,8 @@ func TestPartsAreWholeBatches(t *testing.T) {
 		} {
 			s.follow(scheduler.Fetch{Parts: limit})
 			assert.Equal(t, batches*testBatchBytes, s.limits.part, "%+v", limit)
-			assert.Equal(t, 4*s.limits.part, s.expectedPart())
+			decoded := s.expectedPart()
+			assert.Equal(t, 4*s.limits.part, decoded)
 		}
 	})
 }
