@@ -31,6 +31,8 @@
 //
 // # Other packages
 //
+//   - To keep a value per key that is committed with a loop's output, or to look up a topic's
+//     latest values, use [github.com/ktxn/ktxn/state].
 //   - To test a handler, use [github.com/ktxn/ktxn/txnloop/txnlooptest]. For other tests,
 //     [github.com/ktxn/ktxn/txntest] runs a cluster in the test process, with fault injection.
 //   - To poll a share group and acknowledge records yourself, in a transaction or not, use

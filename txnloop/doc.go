@@ -10,8 +10,9 @@
 //		})
 //	err = loop.Run(ctx) // until ctx is canceled
 //
-// If the handler writes to a SQL database, build it with [github.com/ktxn/ktxn/inbox]. If your input
-// does not come from Kafka, or your code must wait for its own writes, use
+// If the handler writes to a SQL database, build it with [github.com/ktxn/ktxn/inbox]. If it needs a
+// value per key, such as a running total, give the loop a table from [github.com/ktxn/ktxn/state].
+// If your input does not come from Kafka, or your code must wait for its own writes, use
 // [github.com/ktxn/ktxn/txnsession] instead of a loop. To test a handler, use
 // [github.com/ktxn/ktxn/txnloop/txnlooptest]. The [txnloop guide] and the [recipes] have more
 // examples.

@@ -4,6 +4,7 @@ import (
 	"go/doc/comment"
 	"go/parser"
 	"go/token"
+	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -42,6 +43,23 @@ func TestOverviewsBeginWithAnExample(t *testing.T) {
 			}
 			assert.Empty(t, want[found:], "no example continues with these lines of the overview")
 		})
+	}
+}
+
+// TestRootOverviewLinksToEveryPublicPackage finds the packages on disk, so that it fails for a new one too.
+func TestRootOverviewLinksToEveryPublicPackage(t *testing.T) {
+	source, err := os.ReadFile(filepath.Join(root, "doc.go"))
+	require.NoError(t, err)
+	notPublic := regexp.MustCompile(`^(\.|bench|cmd|e2e|examples)(/|$)|(^|/)internal(/|$)`)
+	packages := moduleImports(t)
+	require.Contains(t, packages, "txnloop", "the search finds the packages")
+	for pkg := range packages {
+		importPath := module + "/" + pkg
+		hasDocLink := strings.Contains(string(source), "["+importPath+"]")
+		hasURL := strings.Contains(string(source), "https://pkg.go.dev/"+importPath+"\n") // for another module
+		if !notPublic.MatchString(pkg) && !hasDocLink && !hasURL {
+			t.Errorf("the root's doc.go does not link to %s", importPath)
+		}
 	}
 }
 

@@ -24,11 +24,13 @@
 //     released while a transaction is open.
 //  9. A consumer group may write the next transaction's output once that of the commit in progress is
 //     written. Its offsets wait for that commit, and it is aborted unless that succeeds.
-//  10. A slow, failing or backlogged partition delays no other by more than two seconds and one call
-//     (a share group promises that only beside failing partitions):
-//     see turns.go, slowcalls.go, bufferquota.go, skips.go and backoff.go. Partitions with a backlog take
+//  10. In a consumer group, a slow, failing or backlogged partition delays no other by more than two seconds and
+//     one call: see turns.go, slowcalls.go, bufferquota.go and backoff.go. Partitions with a backlog take
 //     turns. No healthy one stands still for more than five minutes, or one call per partition: see yield.go. Apart from
-//     that, a healthy partition is fetched once: see admission.go.
+//     that, a healthy partition is fetched once: see admission.go. In a share group, the two seconds hold only beside
+//     failing partitions, which fetches skip: see skips.go. A slow partition is not skipped, and a member that has
+//     enough work fetches nothing (rule 13), so other partitions can wait for most of a slow backlog. The workload
+//     share-beside-slow-c16 in txnloop/internal/scorecard measures that wait.
 //  11. A call that has succeeded is repeated only after an abort or a lost partition, or as a probe.
 //     Where that costs no speed, keys run only as far ahead as a drain can close the gaps: see keylead.go.
 //  12. Output counts toward the buffer while its call runs: see output.go.
