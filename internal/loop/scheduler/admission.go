@@ -207,6 +207,9 @@ func (a *admission[R]) admitInTurn(backlogs []*partition[R], freeBytes int64) {
 // admit fetches backlogs in their order until freeBytes is used up, and pauses the rest. It takes the arrivals of partitions
 // that yield, if a backlog lacks work. It returns what is left of freeBytes, which is negative if a backlog had to wait.
 func (a *admission[R]) admit(backlogs []*partition[R], freeBytes int64, yields yieldRule[R]) int64 {
+	if len(backlogs) == 0 {
+		return freeBytes
+	}
 	yieldable := a.yieldableBytes(yields)
 	for _, p := range backlogs {
 		need := a.nextPartBytes(p)

@@ -111,6 +111,15 @@ func (f *feeder) feed(s span) {
 	f.post(e)
 }
 
+// listing returns a poll without records, which has the end of each partition's log.
+func (f *feeder) listing(ends ...int64) Fetched[*payload] {
+	e := Fetched[*payload]{PartBytes: f.partBytes}
+	for i, end := range ends {
+		e.Ends = append(e.Ends, Offset{Partition: f.partitions[i].id, Position: Position{Offset: end}})
+	}
+	return e
+}
+
 func TestDroppedArrivalsAreFetchedAgainFromATruncation(t *testing.T) {
 	f := newFeeder(3, 400_000)
 	f.holdsCalls = true
@@ -211,11 +220,7 @@ func TestBacklogsThatGetNoRecordsGiveUpTheirPlace(t *testing.T) {
 	f.feed(span{to: 100, logEnd: 1e6})
 	f.pass(2 * time.Second)
 	f.feed(span{from: 100, to: 200, logEnd: 1e6})
-	e := Fetched[*payload]{PartBytes: f.partBytes}
-	for _, p := range f.partitions {
-		e.Ends = append(e.Ends, Offset{Partition: p.id, Position: Position{Offset: 1e6}})
-	}
-	f.post(e)
+	f.post(f.listing(1e6, 1e6, 1e6, 1e6))
 
 	for resumed := 1; resumed <= 3; resumed++ {
 		assert.Equal(t, resumed, len(f.partitions)-f.admission.pausedPartitions, "the silent ones stay resumed")
@@ -233,10 +238,7 @@ func TestWhichPartitionsAreFetchedWithoutRoom(t *testing.T) {
 	f.feed(span{to: 100, logEnd: 1e6})
 	f.pass(2 * time.Second)
 	f.feed(span{from: 100, to: 400, logEnd: 1e6})
-	e := Fetched[*payload]{PartBytes: f.partBytes}
-	for i, end := range []int64{1e6, 1e6, 40, 10} {
-		e.Ends = append(e.Ends, Offset{Partition: f.partitions[i].id, Position: Position{Offset: end}})
-	}
+	e := f.listing(1e6, 1e6, 40, 10)
 	fetched := func() (indexes []int32) {
 		for _, p := range f.partitions {
 			if p.admission.mode == fetching {

@@ -16,8 +16,6 @@ type callSize struct {
 
 const minCallSize = 4
 
-func (cs *callSize) shrink() { cs.records = minCallSize }
-
 func (cs *callSize) shrinkTo(records int) { cs.records = max(minCallSize, records) }
 
 // grow allows one more record, and lifts the limit at maxRecords.
@@ -42,7 +40,7 @@ func (cs *callSize) lower(limit, taken int) int {
 // shrinkCalls makes the next calls of p small, because the application has asked one of its records to wait.
 func (s *Scheduler[R]) shrinkCalls(p *partition[R]) {
 	if s.cfg.StopsAtRecord {
-		p.callSize.shrink()
+		p.callSize.shrinkTo(minCallSize)
 	}
 }
 
