@@ -144,20 +144,21 @@ func TestBatchThatIsOnlyTooLargeAsAWholeIsSent(t *testing.T) {
 	s.verify()
 }
 
+// The topics alternate strictly only while polls take no time: after a slow one, the relay yields less often.
 func TestFloodOfPoisonRowsDoesNotStarveOtherTopics(t *testing.T) {
-	s := newShop(t, dbtest.SQLite)
-	s.createTopic("strict", 1, "cleanup.policy", "compact")
-	const flood = 4
-	for range flood {
-		s.store(&kgo.Record{Topic: "strict"})
-	}
-	s.add(3)
-	p := s.process(outbox.BatchSize(1))
-	resume := p.freezeAt(step{statement: sqlSetAside, skip: flood - 1}, false)
-	s.verifySent()
-	resume()
-	s.awaitFailed(flood)
-	for _, f := range p.events.failuresOf("set aside") {
-		require.ErrorIs(t, f.Err, kerr.InvalidRecord)
-	}
+	inBubble(t, func(s *shop, p *process) {
+		s.createTopic("strict", 1, "cleanup.policy", "compact")
+		const flood = 4
+		for range flood {
+			s.store(&kgo.Record{Topic: "strict"})
+		}
+		s.add(3)
+		resume := p.freezeAt(step{statement: sqlSetAside, skip: flood - 1}, false)
+		s.verifySent()
+		resume()
+		s.awaitFailed(flood)
+		for _, f := range p.events.failuresOf("set aside") {
+			require.ErrorIs(s, f.Err, kerr.InvalidRecord)
+		}
+	}, outbox.BatchSize(1))
 }
