@@ -1,6 +1,8 @@
 package txnloop_test
 
 import (
+	"context"
+	"strconv"
 	"testing"
 	"time"
 
@@ -9,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/txnloop"
 )
 
 const longFetchWait = 30 * time.Second
@@ -56,4 +59,36 @@ func TestStuckFetchIsReportedAfterALongFetchMaxWait(t *testing.T) {
 		k.pass(longFetchWait)
 		require.ErrorContains(k, p.requireReported().Err, "fetches return nothing")
 	})
+}
+
+// A request that leaves out the backlog has only the quiet partition, so the broker would hold it.
+func TestFastBacklogDoesNotWaitForAFetchOfAQuietPartition(t *testing.T) {
+	for name, c := range map[string]struct {
+		fetchTime   time.Duration
+		outputBytes int
+	}{
+		"input fills the buffer":                 {fetchTime: time.Microsecond},
+		"output fills the buffer during a fetch": {fetchTime: 5 * time.Millisecond, outputBytes: 1500},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{cooperative}, 2, func(k *kit) {
+				for range 100 {
+					k.upload(0, 20, strconv.Itoa)
+				}
+				p := k.process()
+				for key, delay := range map[kmsg.Key]time.Duration{kmsg.Fetch: c.fetchTime, kmsg.EndTxn: 20 * time.Millisecond} {
+					p.net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Action: faultnet.Delay, Times: faultnet.Forever, Delay: delay})
+				}
+				handle := txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, _ *kgo.Record) error {
+					k.pass(time.Millisecond)
+					tx.Produce(ctx, &kgo.Record{Topic: k.out, Value: make([]byte, c.outputBytes)}, nil)
+					return nil
+				})
+				p.run(k.consumerGroup(kgo.FetchMaxWait(longFetchWait)), handle, txnloop.Concurrency(16), txnloop.MaxBufferedBytes(64<<10))
+				k.eventually("the first commit", func() bool { return p.Stats().Records > 0 })
+				k.pass(longFetchWait / 2)
+				require.EqualValues(k, k.sent, p.Stats().Records)
+			})
+		})
+	}
 }

@@ -68,10 +68,23 @@ func (p *partition[R]) isInCall() bool {
 	return p.turns.running > 0 || isTailRunning
 }
 
-// isLarge reports whether a slow key has made a partition take up half of the buffer.
+// isLarge reports whether a partition takes up half of the buffer, as it does behind a slow key.
 func (q *quota[R]) isLarge(p *partition[R]) bool {
 	mayCrowdOutOthers := q.cfg.Ordering == ByKey && q.partitions > 1
 	return mayCrowdOutOthers && p.records >= minBuffered && p.bytes > q.cfg.MaxBytes/2
+}
+
+// expectsRoomSoon reports whether p is large although it is healthy, and no record has waited long. Its next commit should then
+// make room. Until that, the member leaves further records in the source. If a key is slow after all, congestion ends the wait.
+//
+// Fetching on would pause p, and the broker holds a request without p for kgo.FetchMaxWait if the other partitions are quiet.
+// A fast member would stand still for that long each time that it fills half of its buffer.
+func (q *quota[R]) expectsRoomSoon(p *partition[R]) bool {
+	return !q.isRationing() && p.failing == 0 && q.isLarge(p)
+}
+
+func (q *quota[R]) anyExpectsRoomSoon() bool {
+	return slices.ContainsFunc(q.watched, q.expectsRoomSoon)
 }
 
 // watchCongested watches the partitions that congestion has blocked, and detaches those whose oldest record has been in the

@@ -16,17 +16,20 @@ func (cp consumerPolicy[R]) freeBytes() int64 {
 	return s.cfg.MaxBytes - s.buffer.bytes + blockedExcess
 }
 
-// recordsToFetch stays one call ahead, unless the member is rationing.
-func (cp consumerPolicy[R]) recordsToFetch() int {
+// needsRecords reports whether the buffer takes more records. It stays one call ahead, unless the member is rationing.
+func (cp consumerPolicy[R]) needsRecords() bool {
 	s := cp.s
 	if !s.mayFetch() {
+		return false
+	}
+	return s.quota.isRationing() || !s.hasFresh(max(s.cfg.MaxRecords, s.cfg.Concurrency))
+}
+
+func (cp consumerPolicy[R]) recordsToFetch() int {
+	if !cp.needsRecords() || cp.s.quota.anyExpectsRoomSoon() {
 		return 0
 	}
-	hasWork := s.hasFresh(max(s.cfg.MaxRecords, s.cfg.Concurrency))
-	if hasWork && !s.quota.isRationing() {
-		return 0
-	}
-	return s.cfg.MaxRecords
+	return cp.s.cfg.MaxRecords
 }
 
 func (cp consumerPolicy[R]) planFetch(records int) Fetch {
@@ -87,7 +90,7 @@ func (cp consumerPolicy[R]) take(p *partition[R], b Batch[R]) {
 // feed moves arrivals into the buffer, a batch of each partition in turn.
 func (cp consumerPolicy[R]) feed() {
 	s := cp.s
-	for s.arrivals.hasAny() && cp.recordsToFetch() > 0 {
+	for s.arrivals.hasAny() && cp.needsRecords() {
 		hasMoved := false
 		s.arrivals.visit(func(p *partition[R]) {
 			if p.quota.isReached || cp.freeBytes() <= 0 {

@@ -30,7 +30,8 @@
 //     that, a healthy partition is fetched once: see admission.go. In a share group, the two seconds hold only beside
 //     failing partitions, which fetches skip: see skips.go. A slow partition is not skipped, and a member that has
 //     enough work fetches nothing (rule 13), so other partitions can wait for most of a slow backlog. The workload
-//     share-beside-slow-c16 in txnloop/internal/scorecard measures that wait.
+//     share-beside-slow-c16 in txnloop/internal/scorecard measures that wait. docs/reference/txnloop-concurrency.md lists
+//     the exceptions in a consumer group.
 //  11. A call that has succeeded is repeated only after an abort or a lost partition, or as a probe.
 //     Where that costs no speed, keys run only as far ahead as a drain can close the gaps: see keylead.go.
 //  12. Output counts toward the buffer while its call runs: see output.go.

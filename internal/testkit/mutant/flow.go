@@ -74,6 +74,9 @@ func init() {
 		flowMutant("flow/blocked-partitions-exceed-their-share-of-a-tight-buffer", "TestScripts", quota, "exceedsBase && limits.isTight ||", ""),
 		flowMutant("flow/never-trims-a-blocked-partition-to-its-share", "TestTenants", quota, "if exceedsBase && limits.mustTrim", "if false"),
 		flowMutant("flow/slow-key-takes-more-than-half-of-the-buffer", "TestScripts", quota, "mayCrowdOutOthers := q", "mayCrowdOutOthers := false && q"),
+		flowMutant("flow/fetches-on-while-a-quick-partition-is-large", "TestFastBacklogDoesNotWaitForAFetchOfAQuietPartition",
+			policy, "|| cp.s.quota.anyExpectsRoomSoon()", "").in(loop),
+		flowMutant("flow/slow-key-stops-all-fetches", "TestOutputBehindASlowKeyLeavesRoomForOthers", quota, "!q.isRationing() && p.failing", "p.failing"),
 		flowMutant("flow/polls-a-whole-buffer-of-records-while-congested", "TestScorecard",
 			policy, "s.cfg.MaxBytes/256", "s.cfg.MaxBytes").in(scorecard),
 
