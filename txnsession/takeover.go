@@ -18,7 +18,7 @@ import (
 
 // errStuckOpen is for transactions at epoch 32767. This library begins none there, but other
 // clients do after a timeout at the last epoch.
-var errStuckOpen = errors.New("brokers before Kafka 4.3 cannot end a transaction at producer epoch 32767, and it stays open until they are upgraded: use another transactional ID, and kafka-transactions.sh abort to release its partitions")
+var errStuckOpen = errors.New("brokers before Kafka 4.3 cannot end a transaction at producer epoch 32767, and it stays open until they are upgraded: use another transactional ID, and abort it with kafka-transactions.sh in each partition that \"ktxn hanging\" lists")
 
 // sendInit sends InitProducerId for an Initialize. Sessions of one ID take turns: see
 // transport.Client.TakeTurn. A result of ClassFenced means that there certainly is another

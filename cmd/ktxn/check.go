@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/check"
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/shell"
 )
 
 func (a *app) checkCommand() *cobra.Command {
@@ -37,8 +38,8 @@ something required is missing.`,
 			if err != nil {
 				return err
 			}
-			loop.Principal = "User:" + cmp.Or(a.saslUser(), "NAME")
-			results, err := check.Run(cmd.Context(), c.nc, loop)
+			loop.User = a.saslUser()
+			results, err := check.Run(cmd.Context(), c.nc, a.conn.tools, loop)
 			if errors.Is(err, check.ErrInputUnknown) {
 				return &exitError{exitUsage, err}
 			}
@@ -124,6 +125,10 @@ func (a *app) printChecks(results []check.Result) error {
 		r.Detail = claimAdvice.Replace(r.Detail)
 		if rest, ok := strings.CutPrefix(r.Fix, "ktxn "); ok {
 			r.Fix = a.suggestCommand() + " " + rest // or it could go to the cluster of KTXN_BROKERS
+			if a.conn.tools.IsSecured {
+				// A loop is rarely allowed to create topics. The last --command-config wins.
+				r.Fix += " " + shell.AdminConfig.OptionalFlag("--command-config")
+			}
 		}
 		text.WriteString(formatCheck(a.pageOf(a.stdout), *r))
 	}
@@ -134,6 +139,7 @@ func (a *app) printChecks(results []check.Result) error {
 	} else if _, err := fmt.Fprint(a.stdout, text.String()); err != nil {
 		return err
 	}
+	a.noteVariables(text.String())
 	if n := counts[check.Unverified]; n > 0 {
 		a.notef("%s could not be verified.", countOf(n, "item"))
 	}

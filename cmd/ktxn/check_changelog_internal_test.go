@@ -123,7 +123,8 @@ func TestCheckListsOnlyTheOffsetsThatWereReset(t *testing.T) {
 	text := k.expect(t, exitFound, "check", "--group", "g", "--changelog", "log").stdout
 	require.Contains(t, text, "missing      changelog log partition 1: 1 key, 2 bytes; it does not belong to the group's offset: the group is at offset 0,")
 	require.Contains(t, text, "fix: reset this partition's offset to 2\n")
-	require.Contains(t, text, "fix:\n    printf '%s\\n' orders,1,2 > ktxn-offsets.csv && kafka-consumer-groups.sh --reset-offsets --group g --from-file ktxn-offsets.csv --execute\n")
+	require.Contains(t, text, "fix:\n    printf '%s\\n' orders,1,2 > ktxn-offsets.csv && kafka-consumer-groups.sh --bootstrap-server "+
+		strings.Join(k.seeds, ",")+" --reset-offsets --group g --from-file ktxn-offsets.csv --execute\n")
 }
 
 func TestCheckRecoversExpiredOffsets(t *testing.T) {

@@ -45,7 +45,8 @@ func TestCheckListsTheFeatures(t *testing.T) {
 	drafts := []string{"keeping prepared transactions", "transaction heartbeats", "transactional acknowledgements"}
 	old := embeddedHangKit(t, txntest.TransactionVersion(0))
 	require.ElementsMatch(t, append(drafts, "transaction version 2", "two-phase commit", "share groups with a claim log"), old.check(t, exitOK).with(check.Unsupported))
-	require.Contains(t, old.expect(t, exitOK, "check").stdout, "unsupported  transaction version 2: transaction.version is 0; needs Kafka 4.0\n             fix:\n    kafka-features.sh")
+	require.Contains(t, old.expect(t, exitOK, "check").stdout, "unsupported  transaction version 2: transaction.version is 0; needs Kafka 4.0\n             fix:\n    kafka-features.sh --bootstrap-server "+
+		strings.Join(old.seeds, ",")+" upgrade --feature transaction.version=2\n")
 	require.Contains(t, old.check(t, exitFound, "--group", "g", "--share").with(check.Missing), "share groups with a claim log")
 
 	all := embeddedHangKit(t, txntest.KIP939(), txntest.KIP1309(), txntest.KIP1289(txntest.LocksHeld))
@@ -75,7 +76,7 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 	before := k.fake.Requests(int16(kmsg.FindCoordinator))
 	results := k.check(t, exitFound, append(loop, "--dead-letter-topic", "typo")...)
 	require.ElementsMatch(t, []string{"topic typo", "share.auto.offset.reset", "share.isolation.level", "claim log ktxn-claims"}, results.with(check.Missing))
-	require.Equal(t, "kafka-configs.sh --alter --group g --add-config share.isolation.level=read_committed", results["share.isolation.level"].Fix)
+	require.Equal(t, "kafka-configs.sh --bootstrap-server "+strings.Join(k.seeds, ",")+" --alter --group g --add-config share.isolation.level=read_committed", results["share.isolation.level"].Fix)
 	require.Equal(t, before, k.fake.Requests(int16(kmsg.FindCoordinator)))
 	require.Zero(t, k.fake.Requests(int16(kmsg.InitProducerID)))
 
@@ -109,7 +110,8 @@ func TestCheckNamesMissingACLsOnKafka(t *testing.T) {
 	required := []string{"READ on group " + group, ids, "READ on topic " + in, "WRITE on topic " + out, "WRITE on topic " + letters}
 	results := u.check(t, exitFound, loop...)
 	require.ElementsMatch(t, required, results.with(check.Missing))
-	require.Equal(t, "kafka-acls.sh --add --allow-principal User:"+u.name+" --operation WRITE --transactional-id "+group+"/ --resource-pattern-type prefixed", results[ids].Fix)
+	require.Equal(t, "kafka-acls.sh --bootstrap-server "+strings.Join(c.Seeds(), ",")+` --command-config "${ADMIN_CONFIG:?}" --add --allow-principal User:`+
+		u.name+" --operation WRITE --transactional-id "+group+"/ --resource-pattern-type prefixed", results[ids].Fix)
 
 	grant := func(read, write kmsg.ACLOperation) {
 		u.allow(kmsg.ACLResourceTypeGroup, group, read)

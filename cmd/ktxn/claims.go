@@ -223,7 +223,8 @@ func (a *app) bumpGeneration(ctx context.Context, topic, group string, flags cha
 	case !log.Exists:
 		return bump, fmt.Errorf("claim log %q does not exist; name the group's with --claim-log", topic)
 	case log.Group == nil:
-		return bump, fmt.Errorf("claim log %q has no claims of group %q to discard; ktxn claims status lists its groups", topic, group)
+		err = fmt.Errorf("claim log %q has no claims of group %q to discard; list its groups with", topic, group)
+		return bump, &remedyError{err, a.suggestCommand("claims", "status", "--claim-log", topic)}
 	}
 	if err := requireStoppedShareGroup(ctx, c, group); err != nil {
 		return bump, err
@@ -247,7 +248,8 @@ func (a *app) bumpGeneration(ctx context.Context, topic, group string, flags cha
 	defer cancel()
 	bump.Generation, err = shareconsumer.BumpGeneration(ctx, c.nc, topic, group)
 	if err != nil {
-		return bump, fmt.Errorf("%w; ktxn claims status shows whether the generation has changed", claimError(err))
+		err = fmt.Errorf("%w; see whether the generation has changed with", claimError(err))
+		return bump, &remedyError{err, a.suggestCommand(withOperands([]string{"claims", "status", "--claim-log", topic}, group)...)}
 	}
 	return bump, nil
 }

@@ -76,6 +76,7 @@ func TestClaimsCommandsFollowAGroupThroughAReset(t *testing.T) {
 		require.NoError(t, err)
 		require.Equal(t, map[int32]error{0: nil, 1: nil}, rewound[k.input])
 		require.Contains(t, k.claimStatus(exitFound, log, group).Problems[0], "run ktxn claims bump")
+		require.Contains(t, k.ktxn(exitFound, "claims", "status", log, group).stderr, " claims bump --claim-log "+topic+" "+group+"\n")
 
 		declined := invocation{seeds: k.Seeds, stdin: "n\n"}.expect(t, exitFailed, "claims", "bump", log, group)
 		require.Contains(t, declined.stderr, "even if its output was committed before")
@@ -105,6 +106,7 @@ func TestClaimsStatusShowsOpenClaims(t *testing.T) {
 	require.Equal(t, []openClaimStatus{{claimLogEntry{3, claim.Timestamp}, "billing", claim.ProducerID, "billing/dead/0"}}, status.OpenClaims)
 	require.Regexp(t, "offset 3 has been open .* ktxn hanging ktxn-claims", status.Problems[0])
 	require.Contains(t, k.ktxn(exitFound, "claims", "status").stdout, "transactional ID billing/dead/0")
+	require.Regexp(t, `\n    ktxn --brokers=\S+ hanging ktxn-claims\n`, k.ktxn(exitFound, "claims", "status").stderr)
 
 	end(kgo.TryAbort)
 	require.Equal(t, "Claim log        ktxn-claims\nSettings         ok\nSize             4 records, 38 bytes, from offset 0 to 6\n"+
@@ -169,7 +171,7 @@ func TestClaimsCommandsChangeNothingWithAWrongName(t *testing.T) {
 		log := "--claim-log=" + kafkatest.UniqueID(t)
 		require.Contains(t, k.ktxn(exitFailed, "claims", "bump", log, "billing", "--yes").stderr, "does not exist")
 		k.ktxn(exitOK, "claims", "create", log)
-		require.Contains(t, k.ktxn(exitFailed, "claims", "bump", log, "biling", "--yes").stderr, `no claims of group "biling"`)
+		require.Regexp(t, `no claims of group "biling".*\n    ktxn --brokers=\S+ claims status --claim-log `, k.ktxn(exitFailed, "claims", "bump", log, "biling", "--yes").stderr)
 		require.Empty(t, k.claimStatus(exitOK, log).Groups)
 
 		ordinary := "--claim-log=" + k.input

@@ -93,7 +93,16 @@ group's generation, last checkpoint and progress. Writes nothing, and exits with
 			missing := exitf(exitFound, "claim log %q does not exist; name another with --claim-log, or create it:", *topic)
 			return &remedyError{missing, a.suggestCommand("claims", "create", "--claim-log", *topic)}
 		}
-		return exitf(exitFound, "%s", strings.Join(status.Problems, "; also, "))
+		err = exitf(exitFound, "%s", strings.Join(status.Problems, "; also, "))
+		for _, o := range log.Open {
+			if time.Since(o.Time) > overdueClaim {
+				return &remedyError{err, a.suggestHanging("", *topic)}
+			}
+		}
+		if log.Group != nil && log.Group.Rewound != nil { // the bump explains its risk, and prompts
+			return &remedyError{err, a.suggestCommand(withOperands([]string{"claims", "bump", "--claim-log", *topic}, group)...)}
+		}
+		return err
 	}
 	return cmd
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/awscreds"
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/clientconfig"
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/shell"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -25,6 +26,7 @@ type connection struct {
 
 	opened   *cluster                // opened is nil until connect succeeds.
 	user     string                  // user is the name that saslUser returns.
+	tools    shell.KafkaTools        // tools formats commands for the opened cluster.
 	running  context.Context         // running is done when the command is canceled or has ended.
 	stop     context.CancelCauseFunc // stop cancels the command.
 	watchdog sync.WaitGroup          // watchdog waits for the goroutine of watchCluster.
@@ -55,6 +57,7 @@ func (a *app) connect(ctx context.Context) (*cluster, error) {
 		return nil, exitf(exitUnreachable, "cannot connect to the cluster: %w", config.WithCaveats(err))
 	}
 	a.conn.user = e.config.User()
+	a.conn.tools = shell.KafkaTools{Brokers: e.config.Seeds, IsSecured: e.config.IsSecured()}
 	opts := slices.Concat(e.opts, []kgo.Opt{kgo.SeedBrokers(e.seeds...), kgo.WithLogger(&waitNotes{app: a})})
 	nc, err := netclient.New(opts...)
 	if err != nil {

@@ -52,6 +52,33 @@ func (a *app) suggestCommand(words ...string) string {
 	return shell.Join(slices.Concat([]string{"ktxn"}, connection, words)...)
 }
 
+// suggestHanging returns the command that examines the topics, and the group unless it is empty.
+func (a *app) suggestHanging(group string, topics ...string) string {
+	words := []string{"hanging"}
+	if group != "" {
+		words = append(words, "--group", group)
+	}
+	return a.suggestCommand(withOperands(words, topics...)...)
+}
+
+// withOperands appends names so that none is parsed as a flag. A topic or group may begin with a hyphen.
+func withOperands(words []string, names ...string) []string {
+	if slices.ContainsFunc(names, func(name string) bool { return strings.HasPrefix(name, "-") }) {
+		return slices.Concat(words, []string{"--"}, names)
+	}
+	return slices.Concat(words, names)
+}
+
+// noteVariables explains the shell variables that the commands in a text use.
+func (a *app) noteVariables(text string) {
+	if shell.AdminConfig.IsUsedIn(text) {
+		a.notef("To run the fixes, set %s to the path of a Java properties file with an administrator's TLS and SASL settings.", shell.AdminConfig)
+	}
+	if shell.LoopPrincipal.IsUsedIn(text) {
+		a.notef("To grant ACLs, set %s to the principal that the brokers give this connection, such as User:CN=billing.", shell.LoopPrincipal)
+	}
+}
+
 // countOf returns a number with its noun, such as "2 partitions".
 func countOf(n int, noun string) string {
 	if n != 1 {

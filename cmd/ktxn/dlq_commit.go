@@ -58,7 +58,7 @@ func (r *replay) takeOver(ctx context.Context) error {
 	}
 	if r.state.isOpen {
 		err := fmt.Errorf("topic %q has an open transaction: another replay has taken over, or Kafka has lost a marker; if none is running, run", name)
-		return &remedyError{err, r.a.suggestCommand("hanging", name)}
+		return &remedyError{err, r.a.suggestHanging("", name)}
 	}
 	return nil
 }

@@ -115,7 +115,7 @@ func (r *replay) explainStop(step replayStep, err error) error {
 	case errors.As(err, new(replayChoiceError)):
 		return errors.New(text)
 	case errors.Is(err, dlq.ErrHeld):
-		return &remedyError{fmt.Errorf("%s; run the command again once it has ended, or find its writer with", text), r.a.suggestCommand("hanging", step.to.Topic)}
+		return &remedyError{fmt.Errorf("%s; run the command again once it has ended, or find its writer with", text), r.a.suggestHanging("", step.to.Topic)}
 	case errors.Is(err, errLacksRecord):
 		return fmt.Errorf("%s; read the record at %s/%d/%d and add --skip %s, or --skip-unroutable for all such letters; for later ones, set %s=true on the group",
 			text, step.SourceTopic, step.SourcePartition, step.SourceOffset, step.Place(), dlqCopySetting)

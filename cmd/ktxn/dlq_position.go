@@ -263,7 +263,7 @@ func (a *app) noteUnreachableLetters(s *replayState) {
 		}
 		if p.IsHeld() {
 			a.notef("Partition %d: an open transaction hides offsets %d to %d. If it stays open, run", i, p.End, p.HighWatermark-1)
-			fmt.Fprint(a.stderr, pasteLine(a.suggestCommand("hanging", s.letters.Name)))
+			fmt.Fprint(a.stderr, pasteLine(a.suggestHanging("", s.letters.Name)))
 		}
 	}
 }

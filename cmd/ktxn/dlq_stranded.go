@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
@@ -81,7 +82,7 @@ func (s *strandedSearch) findCopies(ctx context.Context) (map[string]*dlq.Copies
 		case s.skipsUnreadable && isDLQDenial(err):
 			s.a.notef("Warning: no record in topic %s is sent again: %v.", topic, err)
 		case errors.Is(err, dlq.ErrHeld):
-			return nil, &remedyError{fmt.Errorf("%w; run the command again once it has ended, or find its writer with", err), s.a.suggestCommand("hanging", topic)}
+			return nil, &remedyError{fmt.Errorf("%w; run the command again once it has ended, or find its writer with", err), s.a.suggestHanging("", topic)}
 		default:
 			return nil, err
 		}
@@ -170,9 +171,12 @@ func (a *app) findStrandedLetters(ctx context.Context, c *cluster, state *replay
 
 // suggestReassign returns the command that sends a stopped group's records again, for its successor.
 func (a *app) suggestReassign(topic, successor, stopped, to string) string {
-	words := []string{"dlq", "replay", topic, "--group", successor, "--reassign", "--from=" + stopped}
+	words := []string{"--group", successor, "--reassign", "--from=" + stopped}
 	if to != "" {
 		words = append(words, "--to="+to)
 	}
-	return a.suggestCommand(words...)
+	if strings.HasPrefix(topic, "-") {
+		return a.suggestCommand(slices.Concat([]string{"dlq", "replay"}, words, []string{"--", topic})...)
+	}
+	return a.suggestCommand(slices.Concat([]string{"dlq", "replay", topic}, words)...)
 }

@@ -243,7 +243,7 @@ func (a *app) verifyFree(ctx context.Context, target *hanging.Cluster, scope han
 	}
 	switch {
 	case len(report.Findings) > 0:
-		return exitf(exitFound, "another transaction still holds back consumers; run ktxn hanging")
+		return &remedyError{exitf(exitFound, "another transaction still holds back consumers; examine it with"), a.suggestHanging(scope.Group, scope.Topics...)}
 	case len(report.Gaps) > 0:
 		return errors.New("cannot verify that consumers can continue")
 	}

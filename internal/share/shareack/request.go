@@ -140,4 +140,4 @@ func (r *Request) Register(ctx context.Context, t Txn) transport.Result {
 }
 
 // ErrClaimsNeedTV2 reports that a claim log requires transaction version 2 (TV2).
-var ErrClaimsNeedTV2 = errors.New("the cluster has transaction.version below 2, so a delayed duplicate of a commit could commit the next transaction: on Kafka 4.2 or later, upgrade with kafka-features.sh upgrade --feature transaction.version=2")
+var ErrClaimsNeedTV2 = errors.New("the cluster has transaction.version below 2, so a delayed duplicate of a commit could commit the next transaction: on Kafka 4.2 or later, upgrade that feature to 2; \"ktxn check\" prints the command")

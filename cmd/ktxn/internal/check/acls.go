@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -47,7 +46,11 @@ func groupResource(name string) resource { return resource{"group " + name, []st
 
 func (c *checker) grant(op kmsg.ACLOperation, on resource) string {
 	operation := strings.ReplaceAll(op.String(), "_", "") // the tool ignores case
-	return shell.Join(slices.Concat([]string{"kafka-acls.sh", "--add", "--allow-principal", c.Principal, "--operation", operation}, on.flags)...)
+	principal := shell.LoopPrincipal.Word()
+	if c.User != "" {
+		principal = shell.Join("User:" + c.User)
+	}
+	return c.tools.Command("kafka-acls.sh", "--add", "--allow-principal") + " " + principal + " --operation " + operation + " " + shell.Join(on.flags...)
 }
 
 // acl adds the result for an ACL, given nil, errDenied or why that is unknown. The ACL is required

@@ -151,5 +151,5 @@ func (c *checker) addReset(findings []changelog.Finding) {
 	c.add("offsets of group "+c.Group, Missing,
 		fmt.Sprintf("to continue where the table is, stop the loop, reset %d of %s, and check again", len(rows), countOf(int64(len(findings)), "partition")),
 		shell.Join(append([]string{"printf", `%s\n`}, rows...)...)+" > "+file+" && "+
-			shell.Join("kafka-consumer-groups.sh", "--reset-offsets", "--group", c.Group, "--from-file", file, "--execute"))
+			c.tools.Command("kafka-consumer-groups.sh", "--reset-offsets", "--group", c.Group, "--from-file", file, "--execute"))
 }

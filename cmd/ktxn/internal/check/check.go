@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/shell"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
@@ -62,8 +63,8 @@ type Loop struct {
 	// The loop then has at most one input.
 	Changelog   string
 	ExpireAfter time.Duration
-	// Principal is the client's principal, for the commands that grant ACLs.
-	Principal string
+	// User is the name that the brokers know the client by, for the commands that grant ACLs. It is empty if unknown.
+	User string
 }
 
 const requestTimeout = 10 * time.Second
@@ -72,6 +73,7 @@ type checker struct {
 	Loop
 	nc      *netclient.Client
 	tc      *transport.Client
+	tools   shell.KafkaTools
 	results []Result
 
 	brokers        []int32
@@ -80,8 +82,8 @@ type checker struct {
 }
 
 // Run checks the cluster and the loop, with the permissions of nc's principal.
-func Run(ctx context.Context, nc *netclient.Client, loop Loop) ([]Result, error) {
-	c := &checker{Loop: loop, nc: nc, tc: door.Of(nc)}
+func Run(ctx context.Context, nc *netclient.Client, tools shell.KafkaTools, loop Loop) ([]Result, error) {
+	c := &checker{Loop: loop, nc: nc, tc: door.Of(nc), tools: tools}
 	if err := c.checkCluster(ctx); err != nil {
 		return nil, err
 	}

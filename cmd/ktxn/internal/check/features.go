@@ -15,8 +15,6 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-const upgradeToTV2 = "kafka-features.sh upgrade --feature transaction.version=2"
-
 // versions holds what each broker advertises.
 type versions []*transport.NodeVersions
 
@@ -62,12 +60,13 @@ func (c *checker) checkCluster(ctx context.Context) (err error) {
 	c.feature("txnloop on consumer groups", all.have(kmsg.TxnOffsetCommit, 3), c.Group != "" && !c.Share, "needs Kafka 2.5", "")
 	c.feature("describing transactions", all.have(kmsg.DescribeTransactions, 0), false, "needs Kafka 3.0", "")
 	c.feature("transaction version 2", supports[netclient.TransactionsV2], false,
-		fmt.Sprintf("transaction.version is %d; needs Kafka 4.0", all[0].Feature("transaction.version")), upgradeToTV2)
+		fmt.Sprintf("transaction.version is %d; needs Kafka 4.0", all[0].Feature("transaction.version")),
+		c.enable("transaction.version=2", all.have(kmsg.EndTxn, 5)))
 	c.checkTwoPhaseCommit(supports[netclient.TwoPhaseCommit], settings, settingsErr)
 	const unreleased = "not in any Kafka release"
 	c.feature("keeping prepared transactions", supports[netclient.KeepPrepared], false, unreleased, "")
 	c.feature("transaction heartbeats", supports[netclient.TxnHeartbeat], false, unreleased, "")
-	c.feature("share groups", supports[netclient.ShareGroups], c.Share, "needs Kafka 4.2", "kafka-features.sh upgrade --feature share.version=1")
+	c.feature("share groups", supports[netclient.ShareGroups], c.Share, "needs Kafka 4.2", c.enable("share.version=1", all.have(kmsg.ShareFetch, 1)))
 	c.feature("share groups with a claim log", supports[netclient.ShareGroups] && supports[netclient.TransactionsV2] && all.have(kmsg.ShareAcknowledge, 2),
 		c.Share && !c.hasShareAcks, "needs Kafka 4.2, share groups and transaction version 2", "")
 	c.feature("transactional acknowledgements", c.hasShareAcks, false, unreleased+"; use a claim log", "")
@@ -81,6 +80,14 @@ func (c *checker) checkCluster(ctx context.Context) (err error) {
 		c.add("lost markers", OK, "no broker runs Kafka 4.3, which introduced the bug, or a later release", "")
 	}
 	return nil
+}
+
+// enable returns the fix for a feature that is off. Kafka rejects the command until every broker has the feature.
+func (c *checker) enable(feature string, brokersHaveIt bool) string {
+	if !brokersHaveIt {
+		return "upgrade the brokers, and check again"
+	}
+	return c.tools.Command("kafka-features.sh", "upgrade", "--feature", feature)
 }
 
 func (c *checker) feature(name string, supported, required bool, needs, fix string) {

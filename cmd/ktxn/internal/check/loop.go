@@ -50,7 +50,7 @@ func (c *checker) checkTopic(ctx context.Context, name string, op kmsg.ACLOperat
 	t := c.describeTopic(ctx, name)
 	switch {
 	case errors.Is(t.err, kerr.UnknownTopicOrPartition):
-		c.add("topic "+name, Missing, "it does not exist", shell.Join("kafka-topics.sh", "--create", "--topic", name))
+		c.add("topic "+name, Missing, "it does not exist", c.tools.Command("kafka-topics.sh", "--create", "--topic", name))
 	case errors.Is(t.err, kerr.TopicAuthorizationFailed):
 		c.add("topic "+name, Unverified, "cannot tell whether it exists without an ACL on it", "")
 	}
@@ -123,7 +123,7 @@ func (c *checker) checkDeadLetters(ctx context.Context) {
 		c.add(name, Unverified, err.Error(), "")
 	case have <= largest:
 		c.add(name, Warning, fmt.Sprintf("it is %d and an input's is %d, so a large dead letter can end the loop", have, largest),
-			shell.Join("kafka-configs.sh", "--alter", "--topic", c.DeadLetters, "--add-config", limit+"="+strconv.FormatInt(largest+room, 10)))
+			c.tools.Command("kafka-configs.sh", "--alter", "--topic", c.DeadLetters, "--add-config", limit+"="+strconv.FormatInt(largest+room, 10)))
 	default:
 		c.add(name, OK, "", "")
 	}
@@ -147,7 +147,7 @@ func (c *checker) checkShareSettings(ctx context.Context) {
 			c.add(s.name, OK, value, "")
 		default:
 			c.add(s.name, Missing, fmt.Sprintf("it was never chosen, and the default, %s, %s", s.standard, s.effect),
-				shell.Join("kafka-configs.sh", "--alter", "--group", c.Group, "--add-config", s.name+"="+s.usual))
+				c.tools.Command("kafka-configs.sh", "--alter", "--group", c.Group, "--add-config", s.name+"="+s.usual))
 		}
 	}
 }

@@ -92,6 +92,9 @@ func (s *settings) config() (_ *Config, err error) {
 // User returns the name that the brokers know the client by, or "" if the settings do not tell.
 func (c *Config) User() string { return c.auth.user }
 
+// IsSecured reports whether the connection uses TLS or SASL.
+func (c *Config) IsSecured() bool { return c.protocol.hasTLS() || c.protocol.hasSASL() }
+
 // FetchCredentials gets a token or AWS credentials, unless none are needed or they are cached.
 // A new connection does so too, but there a slow identity provider looks like a silent broker.
 func (c *Config) FetchCredentials(ctx context.Context) error {

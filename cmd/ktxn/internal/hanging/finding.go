@@ -139,7 +139,7 @@ func (f *Finding) Why() (text string) {
 	case Open:
 		text = "it is still open, and times out at " + Timestamp(f.Owner.Began.Add(f.Owner.Timeout)) + ", which aborts it; if its writer is running, wait"
 		if f.IsExhausted() {
-			text = "it is open at epoch 32767, where brokers before Kafka 4.3 cannot end it; upgrade them, or use another transactional ID and run kafka-transactions.sh abort"
+			text = "it is open at epoch 32767, where brokers before Kafka 4.3 cannot end it; upgrade them, or use another transactional ID and abort it in each partition with kafka-transactions.sh"
 		}
 	case TwoPhase:
 		text = "it uses two-phase commit and never times out; if its writer is running, wait"
