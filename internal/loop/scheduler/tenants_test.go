@@ -20,16 +20,36 @@ import (
 func TestTenants(t *testing.T) {
 	first, seeds := testkit.Seeds(t, 50)
 	for i := range seeds {
-		s := newRandomService(first + i)
-		s.run()
-		about := fmt.Sprintf("repeat with KTXN_SEED=%d: %s", first+i, s)
-		assert.LessOrEqual(t, s.longestDelay, 2*time.Second+s.longestCall, "rule 10; %s", about)
-		assert.Zero(t, s.wasted, "rule 11; %s", about)
-		assert.LessOrEqual(t, s.mostBytes, s.cfg.MaxBytes+jobSize, about)
-		for _, tenant := range s.tenants {
-			assert.Positive(t, tenant.calls, "a %s tenant starves; %s", tenant.trouble, about)
-		}
+		checkTenants(t, first+i)
 	}
+}
+
+func TestTenantsThatNeedAnException(t *testing.T) {
+	for name, seed := range map[string]uint64{
+		"first slow calls of two topics":            1923433111,
+		"batch with a slow and a failing partition": 1923433146,
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := checkTenants(t, seed)
+			assert.Greater(t, s.longestDelay, 2*time.Second+s.longestCall, "the seed no longer needs an exception")
+		})
+	}
+}
+
+func checkTenants(t *testing.T, seed uint64) *service {
+	t.Helper()
+	s := newRandomService(seed)
+	s.delays = new(delayLog)
+	s.run()
+	about := fmt.Sprintf("repeat with KTXN_SEED=%d: %s", seed, s)
+	assert.Less(t, s.longestDelay, neverDelivered, "rule 10; %s", about)
+	assert.Zero(t, s.delays.excess(s.tenants[len(s.tenants)-1], s.longestCall), "rule 10; %s", about)
+	assert.Zero(t, s.wasted, "rule 11; %s", about)
+	assert.LessOrEqual(t, s.mostBytes, s.cfg.MaxBytes+jobSize, about)
+	for _, tenant := range s.tenants {
+		assert.Positive(t, tenant.calls, "a %s tenant starves; %s", tenant.trouble, about)
+	}
+	return s
 }
 
 func TestKeysThatComeInStreaksRunConcurrently(t *testing.T) {
@@ -138,6 +158,8 @@ const (
 	backloggedTenant trouble = "backlogged"
 
 	jobSize = 1000
+
+	neverDelivered = time.Hour // the delay of a healthy record that is not committed before the service stops
 )
 
 type tenant struct {
@@ -197,6 +219,7 @@ type service struct {
 	delivered, wasted         int
 	longestDelay, longestCall time.Duration
 	mostBytes                 int64
+	delays                    *delayLog // optional
 }
 
 func (s *service) String() string {
@@ -254,7 +277,7 @@ func (s *service) addHealthy(every time.Duration) *tenant {
 	}
 	s.clock.after(time.Minute-time.Second, func() {
 		if s.delivered < len(t.arrived) {
-			s.longestDelay = time.Hour
+			s.longestDelay = neverDelivered
 		}
 	})
 	return t
@@ -391,6 +414,13 @@ func (s *service) call(c *scheduler.Call[job]) {
 		}
 		s.uncommitted[j] = true
 	}
+	if s.delays != nil {
+		called := c.Records
+		if s.isEach {
+			called = called[:finished] // a failure is no excuse, since it names its record
+		}
+		s.delays.noteCall(period{s.clock.now, s.clock.now + took}, called, res.Undo)
+	}
 	s.longestCall, res.CommitBy = max(s.longestCall, took), c.Began.Add(100*time.Millisecond)
 	s.clock.after(took, func() { s.post(scheduler.CallDone[job]{Call: c, Result: res}) })
 }
@@ -416,6 +446,9 @@ func (s *service) commit(c scheduler.Commit[job]) {
 		for _, j := range call.Accepted {
 			if delete(s.uncommitted, j); j.trouble == healthyTenant {
 				s.delivered, s.longestDelay = s.delivered+1, max(s.longestDelay, s.clock.now-j.arrived[j.offset])
+				if s.delays != nil {
+					s.delays.waits = append(s.delays.waits, period{j.arrived[j.offset], s.clock.now})
+				}
 			}
 		}
 	}
