@@ -108,12 +108,30 @@ func formatCheck(p page, r check.Result) string {
 	text := p.paragraph(fmt.Sprintf("%-13s", r.Status), line)
 	fixLabel := fmt.Sprintf("%13sfix:", "")
 	switch {
-	case r.FixIsCommand():
-		return text + fixLabel + "\n" + pasteLine(r.Fix)
+	case r.Command != "":
+		return text + fixLabel + "\n" + pasteLine(r.Command)
 	case r.Fix != "":
 		return text + p.paragraph(fixLabel+" ", r.Fix)
 	}
 	return text
+}
+
+// setCommand sets r.Command if the fix is a command. It leaves the connection options of Kafka's tools out of r.Fix,
+// because scripts add their own to that field, and the tools reject a repeated option.
+func (a *app) setCommand(r *check.Result) {
+	args, isKtxn := strings.CutPrefix(r.Fix, "ktxn ")
+	switch {
+	case isKtxn:
+		r.Fix = a.suggestCommand() + " " + args // or it could go to the cluster of KTXN_BROKERS
+		r.Command = r.Fix
+		if a.conn.tools.IsSecured {
+			// A loop is rarely allowed to create topics. The last --command-config wins.
+			r.Command += " " + shell.AdminConfig.OptionalFlag("--command-config")
+		}
+	case r.FixIsCommand():
+		r.Command = r.Fix
+		r.Fix = a.conn.tools.Template(r.Command)
+	}
 }
 
 func (a *app) printChecks(results []check.Result) error {
@@ -123,13 +141,7 @@ func (a *app) printChecks(results []check.Result) error {
 		r := &results[i]
 		counts[r.Status]++
 		r.Detail = claimAdvice.Replace(r.Detail)
-		if rest, ok := strings.CutPrefix(r.Fix, "ktxn "); ok {
-			r.Fix = a.suggestCommand() + " " + rest // or it could go to the cluster of KTXN_BROKERS
-			if a.conn.tools.IsSecured {
-				// A loop is rarely allowed to create topics. The last --command-config wins.
-				r.Fix += " " + shell.AdminConfig.OptionalFlag("--command-config")
-			}
-		}
+		a.setCommand(r)
 		text.WriteString(formatCheck(a.pageOf(a.stdout), *r))
 	}
 	if a.format == formatJSON {

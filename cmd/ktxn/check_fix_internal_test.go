@@ -49,6 +49,12 @@ func TestFixesDoNotGuessThePrincipal(t *testing.T) {
 	require.NotContains(t, r.stdout+r.stderr, "ADMIN_CONFIG")
 }
 
+func TestJSONFixLeavesThePrincipalToAScript(t *testing.T) {
+	t.Parallel()
+	results := invocation{seeds: []string{brokerDenyingIDs(t)}}.check(t, exitFound, "--group", "g")
+	require.Regexp(t, `^kafka-acls.sh --add --allow-principal User:NAME `, results["WRITE on transactional IDs g/*"].Fix)
+}
+
 func TestFixesEnableNoFeatureThatTheBrokersLack(t *testing.T) {
 	t.Parallel()
 	results := invocation{seeds: []string{brokerDenyingIDs(t, kfake.MaxVersions(kversion.V3_8_0()))}}.check(t, exitOK)

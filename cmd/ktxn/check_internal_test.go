@@ -76,7 +76,8 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 	before := k.fake.Requests(int16(kmsg.FindCoordinator))
 	results := k.check(t, exitFound, append(loop, "--dead-letter-topic", "typo")...)
 	require.ElementsMatch(t, []string{"topic typo", "share.auto.offset.reset", "share.isolation.level", "claim log ktxn-claims"}, results.with(check.Missing))
-	require.Equal(t, "kafka-configs.sh --bootstrap-server "+strings.Join(k.seeds, ",")+" --alter --group g --add-config share.isolation.level=read_committed", results["share.isolation.level"].Fix)
+	require.Equal(t, "kafka-configs.sh --bootstrap-server "+strings.Join(k.seeds, ",")+" --alter --group g --add-config share.isolation.level=read_committed", results["share.isolation.level"].Command)
+	require.Equal(t, "kafka-configs.sh --alter --group g --add-config share.isolation.level=read_committed", results["share.isolation.level"].Fix)
 	require.Equal(t, before, k.fake.Requests(int16(kmsg.FindCoordinator)))
 	require.Zero(t, k.fake.Requests(int16(kmsg.InitProducerID)))
 
@@ -111,7 +112,8 @@ func TestCheckNamesMissingACLsOnKafka(t *testing.T) {
 	results := u.check(t, exitFound, loop...)
 	require.ElementsMatch(t, required, results.with(check.Missing))
 	require.Equal(t, "kafka-acls.sh --bootstrap-server "+strings.Join(c.Seeds(), ",")+` --command-config "${ADMIN_CONFIG:?}" --add --allow-principal User:`+
-		u.name+" --operation WRITE --transactional-id "+group+"/ --resource-pattern-type prefixed", results[ids].Fix)
+		u.name+" --operation WRITE --transactional-id "+group+"/ --resource-pattern-type prefixed", results[ids].Command)
+	require.Equal(t, "kafka-acls.sh --add --allow-principal User:"+u.name+" --operation WRITE --transactional-id "+group+"/ --resource-pattern-type prefixed", results[ids].Fix)
 
 	grant := func(read, write kmsg.ACLOperation) {
 		u.allow(kmsg.ACLResourceTypeGroup, group, read)

@@ -36,9 +36,19 @@ type KafkaTools struct {
 // cannot grant the ACLs that they lack. That file may also be kcat's, or be completed by flags and variables that
 // Java does not read.
 func (k KafkaTools) Command(tool string, args ...string) string {
-	command := Join(tool, "--bootstrap-server", strings.Join(k.Brokers, ","))
+	return Join(tool) + k.connection() + " " + Join(args...)
+}
+
+// Template returns a command without the connection options and variables, for a script that fills in its own.
+func (k KafkaTools) Template(command string) string {
+	return strings.NewReplacer(k.connection(), "", LoopPrincipal.Word(), "User:NAME").Replace(command)
+}
+
+// connection returns the connection options, with a leading space.
+func (k KafkaTools) connection() string {
+	options := " " + Join("--bootstrap-server", strings.Join(k.Brokers, ","))
 	if k.IsSecured {
-		command += " --command-config " + AdminConfig.Word()
+		options += " --command-config " + AdminConfig.Word()
 	}
-	return command + " " + Join(args...)
+	return options
 }
