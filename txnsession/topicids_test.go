@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -132,7 +133,12 @@ func TestRequestsForPinnedTopicIDs(t *testing.T) {
 				checks++
 			}
 		}
-		require.Equal(t, map[bool]int{true: 1, false: 0}[k.old], checks)
+		brokerHasV6 := k.Kafka == nil || k.Kafka.Spec().Has(kafkatest.OffsetTopicIDs)
+		if brokerHasV6 && !k.old {
+			require.Zero(t, checks)
+		} else {
+			require.Equal(t, 1, checks)
+		}
 		require.NoError(t, s.Commit(k.Ctx()))
 		k.awaitGroupOffset(1)
 	})

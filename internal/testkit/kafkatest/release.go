@@ -37,6 +37,7 @@ var (
 	ShareGroups    = Feature{name: "share groups", first: release{4, 2}}
 	GroupLimits    = Feature{name: "a share group's own limits", first: release{4, 3}}
 	LostMarkers    = Feature{name: "the bug that loses markers", first: release{4, 3}, last: release{4, 4}}
+	OffsetTopicIDs = Feature{name: "topic IDs in TxnOffsetCommit", first: release{4, 4}}
 	// BrokerDeadLetters are those of KIP-1191.
 	BrokerDeadLetters = Feature{name: "dead letters that the broker writes", first: release{4, 4}}
 	// ModeledByTxntest is for tests that compare txntest with Kafka, response by response.
