@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -64,6 +65,7 @@ func TestTwoProducersOnePartition(t *testing.T) {
 // transactions whose promise had no error are visible once, and no others.
 func TestManyGoroutinesUseOneSession(t *testing.T) {
 	both(t, 3, func(k *kit) {
+		k.Needs(kafkatest.TV2) // the check tells transactions apart by their epochs
 		t := k.T
 		c := &crowd{promised: make(map[int16][]string), calls: make(map[string]int)}
 		c.s = k.ready(k.Client(netclient.WithHooks(c)))
