@@ -28,6 +28,7 @@ type bench struct {
 	capped     bool              // the cluster has TV2, and opts keep the sessions from using it
 	dial       faultnet.DialFunc // reaches an embedded cluster
 	real       bool              // an Apache Kafka
+	before30   bool              // it has no DescribeTransactions
 	node       int32
 	raw        *kgo.Client // not on the networks of the cells
 

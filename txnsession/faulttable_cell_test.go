@@ -94,7 +94,29 @@ func (c *cell) retried(key kmsg.Key) {
 	}
 }
 
-func (c *cell) run() { c.do(runScenario) }
+func (c *cell) run() {
+	// A resumed session sends DescribeProducers only after DescribeTransactions.
+	isQuery := c.sc.key == kmsg.DescribeTransactions || c.sc.key == kmsg.ListTransactions || c.sc.key == kmsg.DescribeProducers
+	if c.b.real && isQuery {
+		kafkatest.Needs(c.T, kafkatest.DescribeTransactions)
+	}
+	c.do(runScenario)
+}
+
+// want returns what the call must return. Before Kafka 3.0, no query can show a writer that it still owns the ID after
+// its EndTxn was rejected. It reports the outcome that the marker shows, and stops.
+func (c *cell) want() want {
+	w := c.sc.want(c.f)
+	switch {
+	case !c.b.before30 || !c.stray() || w.state != isReady:
+		return w
+	case strings.Contains(c.sc.name, "commit"):
+		return ok(dead)
+	case endKind(c.f.code) == endFenced:
+		return fails(dead, fatal|notCommitted)
+	}
+	return w
+}
 
 func runScenario(t *testing.T, c *cell) {
 	ctx := tableContext(t)
@@ -108,14 +130,14 @@ func runScenario(t *testing.T, c *cell) {
 	c.inject()
 	before := c.sent()
 	err := c.act(ctx)
-	if c.sc.looks && c.b.txnVersion < 2 && c.f.first == firstLost {
+	if c.sc.looks && !c.b.before30 && c.b.txnVersion < 2 && c.f.first == firstLost {
 		// There is no second attempt to respond to.
 		require.Zero(c, c.injected[1].Hits())
 		c.injected[1].Remove()
 		c.injected = c.injected[:1]
 		c.f = fault{name: c.f.name, what: c.f.what[:1], left: true}
 	}
-	want := c.sc.want(c.f)
+	want := c.want()
 	c.injected.RequireHits(ctx, c)
 	c.check(err, want)
 	if c.f.final() && !c.sc.repeats && c.f.code != faulttable.UnknownCode && !c.stray() {

@@ -145,8 +145,16 @@ func resumed(c *cell, ctx context.Context) {
 	preparedHere(c, ctx)
 	c.owner = c.s
 	var err error
-	c.s, err = txnsession.ResumePrepared(c.client(), c.prepared)
+	c.s, err = txnsession.ResumePrepared(c.client(), c.prepared, c.resumeOpts()...)
 	require.NoError(c, err)
+}
+
+// resumeOpts returns the options without which the cluster allows no resumed commit.
+func (c *cell) resumeOpts() []txnsession.Opt {
+	if c.b.before30 {
+		return []txnsession.Opt{txnsession.AllowResumeOldRules()}
+	}
+	return nil
 }
 
 // unresolved: the commit was applied, and its response is lost.
@@ -249,7 +257,7 @@ func callNext(c *cell, ctx context.Context) error {
 }
 
 func callCommitter(c *cell, ctx context.Context) error {
-	committer, err := txnsession.NewCommitter(c.client())
+	committer, err := txnsession.NewCommitter(c.client(), txnsession.SessionOpts(c.resumeOpts()...))
 	require.NoError(c, err)
 	r := committer.Commit(ctx, []txnsession.PreparedTxn{c.prepared})[0]
 	status := txnsession.WasCommitted

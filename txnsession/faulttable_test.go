@@ -55,6 +55,7 @@ func TestFaultTableOnKafka(t *testing.T) {
 			table(t, txnVersion, func() *bench {
 				b := benchOn(t, c.Seeds(), txnVersion)
 				b.real = true
+				b.before30 = !c.Spec().Has(kafkatest.DescribeTransactions)
 				return b
 			}, partForReal)
 		})

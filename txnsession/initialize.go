@@ -23,8 +23,8 @@ import (
 // session holds (KIP-360), which cannot take the ID from another owner. One race
 // remains: if another session takes over and begins a transaction between the
 // query and the request, the coordinator aborts that transaction, and its owner
-// has to repeat it. (Kafka before 3.0 does not support the query. Before 2.5
-// every call takes over.)
+// has to repeat it. (Kafka before 3.0 does not support the query, so the session
+// checks its epoch by sending an abort. Before 2.5 every call takes over.)
 //
 // Sessions with the same ID on one netclient initialize one at a time: the last
 // to call Initialize owns the ID.

@@ -42,6 +42,8 @@ type kit struct {
 	old     bool          // the cluster runs TV0
 	mark    string        // begins each transactional ID on a shared cluster
 	bubble  bool          // the test runs in a bubble of testing/synctest
+
+	before30 bool // sessions of nc have no DescribeTransactions, as before Kafka 3.0
 }
 
 const topic = "t"

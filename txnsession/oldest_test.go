@@ -1,9 +1,11 @@
 package txnsession_test
 
 import (
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -91,5 +93,71 @@ func TestPrepareOnOldKafka(t *testing.T) {
 		prepareNext("open")
 		require.NoError(t, k.resume(p, txnsession.AllowResumeOldRules()).Commit(k.Ctx()), "as a recovery does: the next one has another epoch")
 		require.Equal(t, []string{"a", "b"}, testkit.Values(k.Visible()))
+	})
+}
+
+// on28 runs a test on an embedded cluster, with a client that has only the requests of Kafka 2.8.
+func on28(t *testing.T, test func(*testing.T, *kit)) {
+	t.Helper()
+	t.Run("client 2.8", func(t *testing.T) {
+		onTV0(t, func(t *testing.T, k *kit) {
+			k.nc, k.before30 = k.client(kgo.MaxVersions(kversion.V2_8_0())), true
+			test(t, k)
+		})
+	})
+}
+
+// eachAnd28 is each and on28, for a test whose sessions act differently before Kafka 3.0.
+func eachAnd28(t *testing.T, test func(*testing.T, *kit)) {
+	t.Helper()
+	each(t, test)
+	on28(t, test)
+}
+
+// isOwnerUnknown reports whether err is that of a session that cannot tell a timeout from a takeover.
+func isOwnerUnknown(err error) bool {
+	return txnsession.IsFatal(err) && errors.Is(err, kerr.ProducerFenced) && !txnsession.IsFenced(err)
+}
+
+// reportsTakeover reports whether err is the documented error after a takeover on this cluster.
+func (k *kit) reportsTakeover(err error) bool {
+	if k.before30 {
+		return isOwnerUnknown(err)
+	}
+	return txnsession.IsFenced(err)
+}
+
+// afterTimeout checks err, the result of the call with which s recovers from a timeout, and returns the session that
+// continues. Before Kafka 3.0 that must be a new one.
+func (k *kit) afterTimeout(t *testing.T, s *txnsession.Session, err error) *txnsession.Session {
+	t.Helper()
+	if !k.before30 {
+		require.NoError(t, err)
+		return s
+	}
+	require.True(t, isOwnerUnknown(err) && txnsession.IsNotCommitted(err), "%v", err)
+	return k.ready(s.TransactionalID())
+}
+
+// The first renewal has bumped the epoch, so the abort before the second is rejected.
+func TestLostRenewalIsRepeatedOnOldKafka(t *testing.T) {
+	on28(t, func(t *testing.T, k *kit) {
+		s := k.ready("id")
+		cut := k.inject(kmsg.InitProducerID, faultnet.CutAfter, forever, 0)
+		require.Error(t, s.Initialize(k.until(cut, 2)))
+		cut.Remove()
+		require.NoError(t, s.Initialize(k.Ctx()))
+		k.commitNext(s, "a")
+	})
+}
+
+// The abort for an expired ID is rejected too, but the renewal can revive that ID.
+func TestUnknownIDIsRenewedOnOldKafka(t *testing.T) {
+	on28(t, func(t *testing.T, k *kit) {
+		s := k.ready("id")
+		rejected := k.inject(kmsg.EndTxn, faultnet.Answer, 1, kerr.InvalidProducerIDMapping.Code)
+		require.NoError(t, s.Initialize(k.Ctx()))
+		require.Equal(t, 1, rejected.Hits())
+		k.commitNext(s, "a")
 	})
 }

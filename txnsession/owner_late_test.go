@@ -117,7 +117,7 @@ func TestLateCopyOfTheFirstInitializeIsNoFence(t *testing.T) {
 	t.Parallel()
 	for name, sessions := range map[string]int{"the session's own": 1, "its predecessor's": 2} {
 		t.Run(name, func(t *testing.T) {
-			each(t, func(t *testing.T, k *kit) {
+			eachAnd28(t, func(t *testing.T, k *kit) {
 				late := k.inject(kmsg.InitProducerID, faultnet.CutLate, 1, 0)
 				var s *txnsession.Session
 				for range sessions {
@@ -126,6 +126,10 @@ func TestLateCopyOfTheFirstInitializeIsNoFence(t *testing.T) {
 				k.deliver(late)
 				require.NoError(t, s.Begin(k.Ctx()))
 				err := k.sendOffsets(k.Ctx(), s)
+				if k.before30 { // the owner is unclear until the coordinator rejects the abort too
+					require.True(t, txnsession.IsAbortable(err), "%v", err)
+					err = s.Abort(k.Ctx())
+				}
 				require.True(t, txnsession.IsFatal(err) && txnsession.IsNotCommitted(err) && !txnsession.IsFenced(err), "%v", err)
 				require.ErrorContains(t, err, "arrived late")
 				require.ErrorIs(t, err, kerr.ProducerFenced)

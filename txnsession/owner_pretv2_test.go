@@ -200,7 +200,7 @@ func TestPoolBeforeKafka3StopsAfterARejectedInitialize(t *testing.T) {
 		p.Release(s)
 		_, err := p.Acquire(k.Ctx())
 		require.True(t, txnsession.IsFatal(err) && !txnsession.IsFenced(err), "%v", err)
-		require.Equal(t, 3, k.Requests(kmsg.InitProducerID))
+		require.Equal(t, 2, k.Requests(kmsg.InitProducerID), "only the two takeovers")
 	}, txntest.TransactionVersion(0))
 }
 

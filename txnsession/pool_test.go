@@ -83,10 +83,10 @@ func TestPoolRejectsBadArguments(t *testing.T) {
 
 func TestPoolFencesAllIDsAndUsesThemInTurn(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		before, _ := k.open("p-2", "of the predecessor")
 		p := k.pool(3)
-		require.True(t, txnsession.IsFenced(before.Commit(k.Ctx())))
+		require.True(t, k.reportsTakeover(before.Commit(k.Ctx())))
 		for i := range 5 {
 			s := k.acquire(p)
 			require.Equal(t, k.id(fmt.Sprint("p-", i%3)), s.TransactionalID())

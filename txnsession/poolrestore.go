@@ -249,10 +249,14 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 		epochBumped := found.owner != ownerUnclear && found.now != t.ident
 		timedOut := !s.cfg.twoPhase && time.Since(released) > left.timeout
 		mayCommit := left.prepared || left.commitUnresolved
-		if mayCommit && !epochBumped && !timedOut {
+		if !mayCommit || epochBumped || timedOut {
+			return found, nil
+		}
+		// Before Kafka 3.0 nothing reports the transaction as open, so waiting would let it time out.
+		mustRepeatCommit := found.cannotDescribe && left.commitUnresolved
+		if !mustRepeatCommit {
 			return found, errNotSeenEnded
 		}
-		return found, nil
 	case found.Verdict != Open:
 		return found, nil
 	case left.prepared:
@@ -272,6 +276,9 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 	_ = r.closeWithin(ctx)            // A resumed session sends nothing when it is closed.
 	if err != nil && !IsFenced(err) { // The next step checks the owner.
 		return found, err
+	}
+	if err == nil && found.cannotDescribe {
+		return found, nil // the response may be the only evidence
 	}
 	return found, errNotSeenEnded
 }

@@ -54,10 +54,13 @@ func TestPoolRestoresEveryState(t *testing.T) {
 			fail(k, s, kerr.InvalidProducerIDMapping)
 		}},
 	}
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		p := k.pool(1, txnsession.TransactionTimeout(3*time.Minute))
 		var want []string
 		for _, c := range cases {
+			if k.before30 && c.state == txnsession.StateFatalError {
+				continue // only DescribeTransactions can report that the ID is forgotten
+			}
 			t.Log(c.name)
 			s := k.acquireOpen(p, c.name)
 			c.leave(k, s)
@@ -71,6 +74,9 @@ func TestPoolRestoresEveryState(t *testing.T) {
 		}
 		k.commitNext(k.acquire(p), "last")
 		require.Equal(t, append(want, "last"), k.committed())
+		if k.before30 {
+			return // describe has no timeout there
+		}
 		requireTagged(t, 3*time.Minute, k.describe("p-0").TimeoutMillis) // a replacement has the pool's options
 	})
 }
@@ -87,7 +93,13 @@ func TestPoolReplacesSessionClosedAfterRelease(t *testing.T) {
 
 func TestPoolLeavesPreparedTransactionToItsCommitter(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
+		why := "its prepared transaction is open"
+		var opts []txnsession.Opt
+		if k.before30 {
+			why = "its last transaction is not yet known to have ended"
+			opts = append(opts, txnsession.AllowResumeOldRules())
+		}
 		p := k.pool(1)
 		for _, how := range []string{"released", "closed and released", "pool closed"} {
 			s := k.acquireOpen(p, how)
@@ -99,12 +111,14 @@ func TestPoolLeavesPreparedTransactionToItsCommitter(t *testing.T) {
 			p.Release(s)
 			require.EventuallyWithT(t, func(t *assert.CollectT) {
 				_, err := p.Acquire(ended())
-				require.ErrorContains(t, err, "its prepared transaction is open")
+				require.ErrorContains(t, err, why)
 			}, 30*time.Second, time.Millisecond)
 			if how == "pool closed" {
 				require.NoError(t, p.Close(k.Ctx()))
 			}
-			require.NoError(t, k.resume(stored).Commit(k.Ctx()))
+			r, err := txnsession.ResumePrepared(k.nc, stored, opts...)
+			require.NoError(t, err)
+			require.NoError(t, r.Commit(k.Ctx()))
 		}
 		require.Len(t, k.committed(), 3)
 	})
@@ -131,7 +145,7 @@ func TestPoolWaitsForRunningPrepareAndItsTimeout(t *testing.T) {
 
 func TestPoolDoesNotFenceItsSuccessor(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		for _, how := range []string{"fenced", "open", "prepared", "closed"} {
 			t.Log(how)
 			p := k.pool(2)
@@ -147,12 +161,12 @@ func TestPoolDoesNotFenceItsSuccessor(t *testing.T) {
 			require.NoError(t, next.Begin(k.Ctx()))
 			require.NoError(t, k.writer(next).write(0, how))
 			if how == "fenced" {
-				require.True(t, txnsession.IsFenced(s.Commit(k.Ctx())))
+				require.True(t, k.reportsTakeover(s.Commit(k.Ctx())))
 			}
 			for _, s := range []*txnsession.Session{s, other} {
 				p.Release(s)
 				_, err := p.Acquire(k.Ctx())
-				require.True(t, txnsession.IsFenced(err), "%v", err)
+				require.True(t, k.reportsTakeover(err), "%v", err)
 			}
 			require.NoError(t, p.Close(k.Ctx()))
 			require.NoError(t, next.Commit(k.Ctx()))
@@ -227,11 +241,18 @@ func TestPoolDoesNotAbortWhatFollowsItsPreparedTransaction(t *testing.T) {
 
 func TestPoolContinuesAfterAPreparedTransactionTimedOut(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		p := k.pool(1, txnsession.TransactionTimeout(2*time.Second))
 		s := k.acquireOpen(p, "a")
 		_, err := s.Prepare(k.Ctx())
 		require.NoError(t, err)
+		if k.before30 {
+			k.timeOut(s)
+			p.Release(s)
+			_, err = p.Acquire(k.Ctx())
+			require.True(t, isOwnerUnknown(err), "%v", err)
+			return
+		}
 		p.Release(s)
 		require.Greater(t, k.acquire(p).ProducerEpoch(), s.ProducerEpoch())
 	})

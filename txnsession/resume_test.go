@@ -22,7 +22,7 @@ func TestResumedCommitLeavesTheNextTransactionOpen(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s, p := k.prepared("id", "first")
-		require.Equal(t, k.old, p.StartMillis != 0)
+		require.Equal(t, k.old && !k.before30, p.StartMillis != 0)
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.NoError(t, s.Begin(k.Ctx()))
 		require.NoError(t, k.writer(s).write(0, "next"))

@@ -250,6 +250,7 @@ func TestOwnershipIsVerifiedOnce(t *testing.T) {
 func TestPolledByAStaticMemberOfAKIP848Group(t *testing.T) {
 	t.Parallel()
 	test := func(_ *testing.T, k *kit) {
+		k.Needs(kafkatest.KIP848)
 		k.fill("order")
 		k.processor("id", make(map[string]int), kgo.InstanceID("static"), kgo.ServerSideBalancer()).finish("order")
 		require.Zero(k, k.Requests(kmsg.OffsetFetch))

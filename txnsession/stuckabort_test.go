@@ -27,7 +27,7 @@ func (k *kit) takeOverAndAbort(id string) *txnsession.Session {
 // cannot be that transaction's timeout.
 func TestAbortFindsAnOwnerThatHasAborted(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		for id, work := range map[string]func(*txnsession.Session) error{
 			"produce": func(s *txnsession.Session) error { return k.writer(s).write(0, "fenced") },
 			"offsets": func(s *txnsession.Session) error { return k.sendOffsets(k.Ctx(), s) },
@@ -36,7 +36,7 @@ func TestAbortFindsAnOwnerThatHasAborted(t *testing.T) {
 			owner := k.takeOverAndAbort(id)
 			require.Error(t, work(s))
 			err := s.Abort(k.Ctx())
-			require.True(t, txnsession.IsFenced(err) && txnsession.IsNotCommitted(err), "%s: %v", id, err)
+			require.True(t, k.reportsTakeover(err) && txnsession.IsNotCommitted(err), "%s: %v", id, err)
 			k.commitNext(owner, "owner's")
 		}
 		require.Equal(t, []string{"owner's", "owner's"}, k.committed())

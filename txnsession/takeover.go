@@ -75,6 +75,11 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		return notSent(transport.ClassFenced, kerr.ProducerFenced)
 	case who == ownerUnknowable:
 		return notSent(transport.ClassFatal, errOwnerUnknown)
+	case errors.Is(err, kerr.UnsupportedVersion) && !keep:
+		res = s.abortBeforeRenewal(ctx, lane, ours)
+		if errors.Is(res.Err, errOwnerUnknown) {
+			return res
+		}
 	}
 	isRepeat := false // an attempt near the last epoch has failed with a server error, and the identity is unchanged
 	for {
@@ -125,6 +130,49 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 		}
 		return res
 	}
+}
+
+// abortBeforeRenewal replaces the check of the owner on Kafka 2.5 to 2.8, which cannot describe the ID. The result has
+// errOwnerUnknown if the renewal must not be sent. Any other failure is left to the renewal.
+//
+// A renewal that finds a transaction open aborts it and bumps the epoch, and its retry is rejected. Without a query,
+// the transaction's writer cannot learn the new epoch and must stop, whether it is this session or a successor. EndTxn
+// compares the epochs first, and bumps none: it ends the session's own transaction, and leaves a successor's alone. A
+// late copy is harmless, because the session begins nothing until the renewal has succeeded.
+func (s *Session) abortBeforeRenewal(ctx context.Context, lane *transport.Lane, held identity) transport.Result {
+	version, err := s.tc.TransactionVersion(ctx, s.id, false)
+	if err != nil || version >= 2 || s.renewalTakesOver(ctx) {
+		return transport.Result{}
+	}
+	res := lane.Do(ctx, transport.Call{
+		Target:     transport.TxnCoordinator(s.id),
+		MaxVersion: 4,
+		New: func() kmsg.Request {
+			req := kmsg.NewPtrEndTxnRequest()
+			req.TransactionalID = s.id
+			req.ProducerID, req.ProducerEpoch = held.ID, held.Epoch
+			return req
+		},
+		Code: func(r kmsg.Response) (int16, string) { return r.(*kmsg.EndTxnResponse).ErrorCode, "" },
+	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// A renewal that got no response may have bumped the epoch. Only its repeat can show that.
+	if res.Class == transport.ClassFenced && !s.tenure.renewal.isLost {
+		res.Class = transport.ClassFatal
+		res.Err = explained(errOwnerUnknown, res.Err)
+	}
+	return res
+}
+
+// renewalTakesOver reports whether InitProducerId is known to carry no identity, as before Kafka 2.5.
+func (s *Session) renewalTakesOver(ctx context.Context) bool {
+	node, err := s.tc.Coordinator(ctx, transport.TxnCoordinator(s.id))
+	if err != nil {
+		return false
+	}
+	versions, err := s.tc.NodeVersions(ctx, node, false)
+	return err == nil && versions.MaxVersion(int16(kmsg.InitProducerID)) < 3
 }
 
 // renewalKind returns the kind of InitProducerId that renews an ID with the given owner.

@@ -20,11 +20,11 @@ import (
 // nothing.
 func TestFencedSessionSendsOnlyQueries(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		s, w := k.open("id", "lost")
 		owner := k.takeOver("id")
 		err := s.Commit(k.Ctx())
-		require.True(t, txnsession.IsFenced(err) && txnsession.IsFatal(err) && txnsession.IsNotCommitted(err), "%v", err)
+		require.True(t, k.reportsTakeover(err) && txnsession.IsFatal(err) && txnsession.IsNotCommitted(err), "%v", err)
 		require.Equal(t, txnsession.StateFatalError, s.State())
 		require.False(t, s.Reusable())
 		k.Net.Reset()
@@ -40,7 +40,7 @@ func TestFencedSessionSendsOnlyQueries(t *testing.T) {
 			"heartbeat":  func() error { return s.Heartbeat(k.Ctx()) },
 		} {
 			err := call()
-			require.True(t, txnsession.IsFenced(err) && txnsession.IsFatal(err), "%s: %v", name, err)
+			require.True(t, k.reportsTakeover(err) && txnsession.IsFatal(err), "%s: %v", name, err)
 			require.ErrorIs(t, err, txnsession.ErrState, name)
 		}
 		require.NoError(t, s.Close(k.Ctx()))
@@ -77,7 +77,7 @@ func TestFencedAfterTheTransactionHadFailed(t *testing.T) {
 // successor's open transaction before it looks at the epoch.
 func TestInitializeOfAnOldOwnerLeavesTheTransactionOpen(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		for _, id := range []string{"idle", "open"} {
 			old, _ := k.open(id, "old")
 			require.NoError(t, old.Commit(k.Ctx()))
@@ -88,8 +88,11 @@ func TestInitializeOfAnOldOwnerLeavesTheTransactionOpen(t *testing.T) {
 			}
 			inits := k.Requests(kmsg.InitProducerID)
 			err := old.Initialize(k.Ctx())
-			require.True(t, txnsession.IsFenced(err) && txnsession.IsFatal(err) && txnsession.NeverSent(err), "%v", err)
-			require.ErrorContains(t, err, "another session has taken over "+old.TransactionalID())
+			require.True(t, k.reportsTakeover(err) && txnsession.IsFatal(err), "%v", err)
+			if !k.before30 {
+				require.True(t, txnsession.NeverSent(err), "%v", err)
+				require.ErrorContains(t, err, "another session has taken over "+old.TransactionalID())
+			}
 			require.Equal(t, inits, k.Requests(kmsg.InitProducerID))
 			require.NoError(t, owner.Commit(k.Ctx()))
 		}

@@ -32,7 +32,7 @@ func (k *kit) timeOut(s *txnsession.Session) {
 // The session continues after an Abort or Initialize.
 func TestSessionContinuesAfterATimeout(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		cases := map[string]struct {
 			find    func(*kit, *txnsession.Session, *rawWriter) error
 			proceed func(*kit, *txnsession.Session) error
@@ -59,10 +59,13 @@ func TestSessionContinuesAfterATimeout(t *testing.T) {
 				k.timeOut(w.s)
 				if c.find != nil {
 					require.Error(t, c.find(k, w.s, w))
-					require.Equal(t, txnsession.StateAbortableError, w.s.State(), "%v", w.s.Err())
+					want := txnsession.StateAbortableError
+					if k.before30 && strings.HasPrefix(name, "commit") {
+						want = txnsession.StateFatalError
+					}
+					require.Equal(t, want, w.s.State(), "%v", w.s.Err())
 				}
-				require.NoError(t, c.proceed(k, w.s))
-				k.commitNext(w.s, name)
+				k.commitNext(k.afterTimeout(t, w.s, c.proceed(k, w.s)), name)
 			})
 		}
 		require.ElementsMatch(t, slices.Collect(maps.Keys(cases)), k.committed())
@@ -75,6 +78,10 @@ func abort(k *kit, s *txnsession.Session) error { return s.Abort(k.Ctx()) }
 // state") does not say why the commit failed.
 func findByCommit(k *kit, s *txnsession.Session, _ *rawWriter) error {
 	err := s.Commit(k.Ctx())
+	if k.before30 {
+		require.True(k, txnsession.IsNotCommitted(err) && isOwnerUnknown(err), "%v", err)
+		return err
+	}
 	require.True(k, txnsession.IsNotCommitted(err) && txnsession.IsAbortable(err), "%v", err)
 	require.ErrorContains(k, err, "TransactionTimeout (1s)")
 	return err
@@ -157,13 +164,13 @@ func TestPrepareOfAnEndedTransaction(t *testing.T) {
 // abort, and the session must not take that for another owner.
 func TestSessionContinuesAfterAPreparedTransactionTimedOut(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("prepared", "lost", txnsession.TransactionTimeout(time.Second))
 		_, err := s.Prepare(k.Ctx())
 		require.NoError(t, err)
 		k.timeOut(s)
 		require.True(t, txnsession.IsNotCommitted(s.Commit(k.Ctx())))
-		require.NoError(t, s.Abort(k.Ctx()))
+		s = k.afterTimeout(t, s, s.Abort(k.Ctx()))
 		require.NoError(t, s.Begin(k.Ctx()))
 		require.NoError(t, k.writer(s).write(0, "next"))
 		require.NoError(t, s.Commit(k.Ctx()))
@@ -175,11 +182,11 @@ func TestSessionContinuesAfterAPreparedTransactionTimedOut(t *testing.T) {
 // successor that came after the commit.
 func TestTimeoutAfterACommitInDoubtIsNoFence(t *testing.T) {
 	t.Parallel()
-	each(t, func(t *testing.T, k *kit) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("no response", "lost", txnsession.TransactionTimeout(2*time.Second))
 		k.leaveUnresolved(s, faultnet.CutBefore)
 		k.timeOut(s)
-		require.NoError(t, s.Initialize(k.Ctx()))
+		s = k.afterTimeout(t, s, s.Initialize(k.Ctx()))
 		k.commitNext(s, "next")
 		require.Equal(t, []string{"next"}, k.committed())
 	})
