@@ -147,6 +147,44 @@ func TestPoolLeavesAnExpiredIDToItsSuccessor(t *testing.T) {
 	})
 }
 
+// reportEpochMinusOne makes the coordinator describe an ID once as Kafka does until its first InitProducerId is stored.
+func (k *kit) reportEpochMinusOne() *faultnet.Injection {
+	return k.Net.Inject(faultnet.Fault{
+		Key: int16(kmsg.DescribeTransactions), Node: faultnet.Any, Times: 1, Action: faultnet.Rewrite,
+		Edit: func(_ kmsg.Request, r kmsg.Response) {
+			st := &r.(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
+			st.ErrorCode = 0
+			st.State = "Empty"
+			st.ProducerID = 1004
+			st.ProducerEpoch = -1
+		},
+	})
+}
+
+func TestIDAtEpochMinusOneHasNoOwner(t *testing.T) {
+	for name, hasSuccessor := range map[string]bool{"the request has failed": false, "a successor's request then succeeds": true} {
+		t.Run(name, func(t *testing.T) {
+			expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
+				s := k.begun("id")
+				require.NoError(t, s.Abort(k.Ctx()))
+				idleFor(45 * time.Second)
+				k.requireExpired("id")
+				owner := s
+				if hasSuccessor {
+					owner = k.takeOver("id")
+				}
+				fault := k.reportEpochMinusOne()
+				err := s.Initialize(k.Ctx())
+				require.Equal(t, 1, fault.Hits())
+				require.Equal(t, hasSuccessor, txnsession.IsFenced(err), "%v", err)
+				require.NoError(t, owner.Begin(k.Ctx()))
+				require.NoError(t, k.writer(owner).write(0, "a"))
+				require.NoError(t, owner.Commit(k.Ctx()))
+			})
+		})
+	}
+}
+
 func TestIdlePoolStaysFencedAfterItsSuccessorsIDsExpire(t *testing.T) {
 	expiring(t, 30*time.Second, func(t *testing.T, k *kit) {
 		old := k.pool(2)

@@ -73,14 +73,22 @@ func DescribeConfirmed(ctx context.Context, tc *transport.Client, id string) (De
 }
 
 // ReadDescribed returns the state of id from the result of a [query.DescribeTransactionCall].
+//
+// An ID at epoch -1 counts as not found. When a coordinator gets an InitProducerId for an ID that it does not know, it
+// creates that state with a new producer ID, and keeps it even if the request fails. No producer has that identity, so
+// it is no sign of a takeover.
 func ReadDescribed(res transport.Result, id string) (Description, error) {
 	if res.Err != nil {
 		return Description{}, res.Err
 	}
 	for _, t := range res.Resp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
-		if t.TransactionalID == id {
-			return Description(t), nil
+		if t.TransactionalID != id {
+			continue
 		}
+		if t.ProducerEpoch < 0 {
+			return Description{}, kerr.TransactionalIDNotFound
+		}
+		return Description(t), nil
 	}
 	return Description{}, errNoState
 }
