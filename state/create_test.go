@@ -28,3 +28,37 @@ func TestCreateChangelogWaitsForABrokerThatIsBehind(t *testing.T) {
 		require.Positive(k, behind.Hits())
 	})
 }
+
+func (k *kit) rejectCreations(code *kerr.Error, times int) *txntest.Injection {
+	return k.cluster.Inject(txntest.Fault{Key: int16(kmsg.CreateTopics), Node: txntest.AnyNode, Times: times, Action: txntest.Answer, Code: code.Code})
+}
+
+// With ZooKeeper, a deleted topic is missing from metadata before it can be created again.
+func TestCreateChangelogOutlastsAPendingDeletion(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pending := k.rejectCreations(kerr.TopicAlreadyExists, 2)
+		require.NoError(k, newTable().CreateChangelog(k.Ctx(), k.Client(), k.Topic))
+		require.Equal(k, 2, pending.Hits())
+		topics, err := k.admin().ListTopics(k.Ctx(), changelog)
+		require.NoError(k, err)
+		require.Len(k, topics[changelog].Partitions, 2)
+	})
+}
+
+func TestCreateChangelogReportsADeletionThatStaysPending(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pending := k.rejectCreations(kerr.TopicAlreadyExists, -1)
+		err := newTable().CreateChangelog(k.Ctx(), k.Client(), k.Topic)
+		require.ErrorIs(k, err, kerr.UnknownTopicOrPartition)
+		require.ErrorContains(k, err, "a deletion of the topic is pending")
+		require.Positive(k, pending.Hits())
+	})
+}
+
+func TestCreateChangelogDoesNotRetryAForbiddenTopic(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		forbidden := k.rejectCreations(kerr.PolicyViolation, 2)
+		require.ErrorIs(k, newTable().CreateChangelog(k.Ctx(), k.Client(), k.Topic), kerr.PolicyViolation)
+		require.Equal(k, 1, forbidden.Hits())
+	})
+}

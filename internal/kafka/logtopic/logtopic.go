@@ -95,6 +95,9 @@ var Backoff = wait.Linear(50*time.Millisecond, time.Second)
 
 // Create creates a topic, and succeeds if it exists afterward. It reports whether this call may have created
 // it, which includes an attempt that has timed out.
+//
+// With ZooKeeper, a deleted topic is missing from metadata but still exists until all of its replicas are
+// gone. A caller that waits for the topic must therefore repeat Create, not only the lookup.
 func Create(ctx context.Context, tc *transport.Client, topic string, partitions, replicas int, configs map[string]string) (created bool, _ error) {
 	call := transport.Call{
 		StopIf: func(r transport.Result) bool { return r.Code == kerr.NotController.Code },

@@ -237,10 +237,7 @@ func (t Topics) Create(ctx context.Context) error {
 		return err
 	}
 	maps.Copy(configs, t.recommendedConfigs())
-	if _, err := logtopic.Create(ctx, t.Client, t.Changelog, found[t.Input].Partitions, replicas, configs); err != nil {
-		return err
-	}
-	return t.awaitCreated(ctx)
+	return t.createUntilKnown(ctx, found[t.Input].Partitions, replicas, configs)
 }
 
 // awaitInput looks up both topics until the input exists, for up to [PropagationTime]. It returns them by name.
@@ -269,14 +266,22 @@ func (t Topics) awaitInput(ctx context.Context) (map[string]query.Topic, error) 
 // createdPropagationTime replaces PropagationTime once the controller has confirmed that the topic exists.
 const createdPropagationTime = time.Minute
 
-// awaitCreated checks a new changelog. A busy broker may take longer than PropagationTime to learn of it, and Create would
-// then tell its caller to create the topic that it has just created.
-func (t Topics) awaitCreated(ctx context.Context) error {
-	for began := time.Now(); time.Since(began) < createdPropagationTime; {
+// createUntilKnown creates the changelog and checks it. A busy broker may take longer than PropagationTime to learn of
+// it, and Create would then tell its caller to create the topic that it has just created.
+//
+// Each attempt creates the topic again, because the controller may have meant one that it was still deleting.
+func (t Topics) createUntilKnown(ctx context.Context, partitions, replicas int, configs map[string]string) error {
+	for waited := time.Duration(0); waited < createdPropagationTime; {
+		if _, err := logtopic.Create(ctx, t.Client, t.Changelog, partitions, replicas, configs); err != nil {
+			return err
+		}
+		began := time.Now()
 		_, err := t.describe(ctx) // retries a missing topic for PropagationTime, so this loop needs no backoff
 		if !errors.Is(err, kerr.UnknownTopicOrPartition) {
 			return err
 		}
+		waited += time.Since(began)
 	}
-	return fmt.Errorf("the topic was created, but a broker does not know it after %v: %w", createdPropagationTime, kerr.UnknownTopicOrPartition)
+	return fmt.Errorf("the controller has the topic, but a broker does not know it after %v; the broker is behind, or a deletion of the topic is pending: %w",
+		createdPropagationTime, kerr.UnknownTopicOrPartition)
 }
