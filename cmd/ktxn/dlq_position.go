@@ -219,18 +219,27 @@ func createPositionTopic(ctx context.Context, c *cluster, topic string) error {
 	name := replayName(topic)
 	tc := door.Of(c.nc)
 	described, err := c.adm.ListTopics(ctx, topic)
-	if err == nil {
-		replicas := int16(described[topic].Partitions.NumReplicas())
-		_, err = c.adm.CreateTopic(ctx, 1, replicas, map[string]*string{"cleanup.policy": new("compact")}, name)
+	if err != nil {
+		return explainCreationFailure(err, name)
 	}
-	if err != nil && !errors.Is(err, kerr.TopicAlreadyExists) {
-		return fmt.Errorf("cannot create topic %q for the replay's position; have it created with one partition and cleanup.policy=compact: %w",
-			name, transport.DeniedTopic(err, kmsg.ACLOperationCreate, name))
-	}
+	replicas := int16(described[topic].Partitions.NumReplicas())
+	isCreated := false
 	return query.RetryWithFreshMetadata(ctx, tc, name, func() (bool, error) {
+		if !isCreated { // with ZooKeeper, TOPIC_ALREADY_EXISTS may mean that a deletion is pending
+			_, err := c.adm.CreateTopic(ctx, 1, replicas, map[string]*string{"cleanup.policy": new("compact")}, name)
+			if err != nil && !errors.Is(err, kerr.TopicAlreadyExists) {
+				return false, explainCreationFailure(err, name)
+			}
+			isCreated = err == nil
+		}
 		_, err := query.ExistingTopic(ctx, tc, name)
 		return kerr.IsRetriable(err), err
 	})
+}
+
+func explainCreationFailure(err error, name string) error {
+	return fmt.Errorf("cannot create topic %q for the replay's position; have it created with one partition and cleanup.policy=compact: %w",
+		name, transport.DeniedTopic(err, kmsg.ACLOperationCreate, name))
 }
 
 // checkPositionTopic fails if retention would delete positions.
