@@ -35,7 +35,10 @@ func TestWideTransactionsOnFailingNodes(t *testing.T) {
 }
 
 func wideAtTheLastEpoch(t *testing.T, c *kafkatest.Cluster) {
-	const lastEpoch = math.MaxInt16 - 1
+	lastEpoch := int16(math.MaxInt16 - 1)
+	if kafkatest.Latest().Has(kafkatest.AbortMaySkipEpoch) {
+		lastEpoch--
+	}
 	w := newWide(t, c, replicated)
 	producerID := int64(1_000_000)
 	for _, end := range []func(){w.commit, w.abort} {

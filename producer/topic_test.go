@@ -15,6 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -129,8 +130,9 @@ func TestTopicDeletedDuringATransaction(t *testing.T) {
 				err := s.Commit(k.Ctx())
 				require.Less(t, time.Since(begun), 15*time.Second)
 				want := []string{"c"}
-				if err == nil && recreated && k.Backend.TV0 {
-					// Before TV2, topics have only names: the broker takes the
+				producesByName := k.Backend.TV0 || k.Kafka != nil && !kafkatest.Latest().Has(kafkatest.ProduceTopicIDs)
+				if err == nil && recreated && producesByName {
+					// Before Produce v13, topics have only names: the broker takes the
 					// records for the new one, until the producer sees new metadata.
 					out.require(t, 2, nil)
 					want = []string{"b", "c"}

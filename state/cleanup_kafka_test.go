@@ -70,8 +70,14 @@ func (d *deployment) deleteAndCompact(key string) (partition int32) {
 	require.GreaterOrEqual(d, i, 0, "the tombstone")
 	partition = records[i].Partition
 
+	retention := "delete.retention.ms=100"
+	if !kafkatest.Latest().Has(kafkatest.DeleteHorizon) {
+		// A tombstone's age is how much older its segment is than the last clean one. The cleaner merges this small log
+		// into one segment, so the age stays 0.
+		retention = "delete.retention.ms=0"
+	}
 	// The cleaner needs two passes over a tombstone, and a newly closed segment for each. Aborted records close them.
-	d.setConfigs("segment.ms=100", "delete.retention.ms=100", "min.cleanable.dirty.ratio=0.0")
+	d.setConfigs("segment.ms=100", retention, "min.cleanable.dirty.ratio=0.0")
 	aborter := d.Kgo(kgo.TransactionalID(d.changelog), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	d.poll("the tombstone is gone", func() bool {
 		require.NoError(d, aborter.BeginTransaction())

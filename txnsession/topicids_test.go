@@ -2,6 +2,7 @@ package txnsession_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -45,7 +46,12 @@ func (k *kit) recreateTopic() {
 			resp, err := req.RequestWith(k.Ctx(), k.raw)
 			return err == nil && resp.Topics[0].ErrorCode == kerr.UnknownTopicOrPartition.Code
 		}, time.Minute, 10*time.Millisecond, "the broker drops the topic")
-		require.NoError(k, k.Kafka.CreateTopic(k.Ctx(), k.Topic, 4))
+		ctx := k.Ctx()
+		err := k.Kafka.CreateTopic(ctx, k.Topic, 4)
+		for errors.Is(err, kerr.TopicAlreadyExists) && ctx.Err() == nil { // ZooKeeper keeps a deleted topic until its logs are gone
+			err = k.Kafka.CreateTopic(ctx, k.Topic, 4)
+		}
+		require.NoError(k, err)
 		return
 	}
 	_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), 4, 1, nil, k.Topic)
@@ -74,6 +80,11 @@ func TestOffsetsOfARecreatedTopic(t *testing.T) {
 		k.produceOutside(k.Topic, 0, "old")
 		cl := k.member(kgo.ConsumerGroup(k.mark + "g"))
 		polled := txnsession.PolledBy(cl, cl.PollRecords(k.Ctx(), 1))
+		if k.Kafka != nil && !kafkatest.Latest().Has(kafkatest.FetchTopicIDs) {
+			topics, err := kadm.NewClient(k.raw).ListTopics(k.Ctx(), k.Topic)
+			require.NoError(t, err)
+			polled.Group = polled.Group.WithTopicIDs(map[string][16]byte{k.Topic: topics[k.Topic].ID})
+		}
 		k.recreateTopic()
 		k.produceOutside(k.Topic, 0, "new")
 

@@ -34,7 +34,11 @@ func TestTopicRules(t *testing.T) {
 			require.NoError(t, err)
 			defer cl.Close()
 			for topic, config := range map[string][2]string{compacted: {"cleanup.policy", "compact"}, stamped: {"message.timestamp.type", "LogAppendTime"}} {
-				made, err := kadm.NewClient(cl).CreateTopic(ctxOf(t), 1, 1, map[string]*string{config[0]: &config[1]}, topic)
+				configs := map[string]*string{config[0]: &config[1]}
+				if name == "Kafka" && !kafkatest.Latest().Has(kafkatest.TimestampLimit) {
+					configs["message.timestamp.difference.max.ms"] = new("3600000")
+				}
+				made, err := kadm.NewClient(cl).CreateTopic(ctxOf(t), 1, 1, configs, topic)
 				require.NoError(t, err)
 				require.NoError(t, made.Err)
 			}

@@ -45,7 +45,8 @@ func kafkaTxnKit(t *testing.T, c *kafkatest.Cluster) *txnKit {
 	nc, err := netclient.New(c.Opts()...)
 	require.NoError(t, err)
 	t.Cleanup(nc.Close)
-	return &txnKit{Kit: testkit.On(t, c, 2), nc: nc, tv0: c.Spec().TransactionVersion == 0, mark: kafkatest.UniqueID(t) + "-"}
+	tv0 := c.Spec().TransactionVersion == 0 || !c.Spec().Has(kafkatest.TV2)
+	return &txnKit{Kit: testkit.On(t, c, 2), nc: nc, tv0: tv0, mark: kafkatest.UniqueID(t) + "-"}
 }
 
 // eachTxnKit runs a test on embedded and real clusters with the transaction versions.

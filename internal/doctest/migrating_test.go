@@ -60,6 +60,7 @@ func TestLoopWithAnotherBalancerIsRejected(t *testing.T) {
 }
 
 func TestTransactionOfAnOldIDStaysOpenUntilItIsAborted(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.DescribeTransactions) // for Leftovers
 	d := newDeployment(t, kafkatest.Latest())
 	killed, err := kgo.NewClient(append(d.opts, kgo.TransactionalID(d.group+"-0"), kgo.TransactionTimeout(5*time.Minute))...)
 	require.NoError(t, err)

@@ -162,7 +162,10 @@ func TestKafkaTopicWithTooFewReplicasHoldsUpOnlyItsRows(t *testing.T) {
 	s.send(s.record(strict, "key"))
 	p := s.start()
 	p.awaitRows(0)
-	s.awaitState("CompleteCommit") // or the next coordinator would write its markers again
+	s.await("the commit to complete", func() bool { // or the next coordinator would write its markers again
+		txn, err := kafkatest.DescribeTxn(t.Context(), c, s.name)
+		return err == nil && txn.State == "CompleteCommit"
+	})
 
 	require.NoError(t, c.Kill(3))
 	client, req := s.client(), kmsg.NewPtrMetadataRequest()

@@ -131,8 +131,12 @@ func (c *Cluster) consoleOnce(ctx context.Context, topic string, wait time.Durat
 		}
 		args = append(args, flag, file)
 	}
+	class := "kafka.tools.ConsoleConsumer"
+	if c.spec.atLeast(3, 8) {
+		class = "org.apache.kafka.tools.consumer.ConsoleConsumer"
+	}
 	// Its log has an error when the timeout ends it. That is how it is meant to end.
-	command := inst.command("org.apache.kafka.tools.consumer.ConsoleConsumer", args...)
+	command := inst.command(class, args...)
 	out, err := run(ctx, "", inst.java, append([]string{tmpFlag(filepath.Dir(file))}, command...)...)
 	return lines(out), err
 }

@@ -40,7 +40,7 @@ func serverProperties(spec Spec, id int, ports []nodePorts, dataDir string, sec 
 	p.set("transaction.state.log.replication.factor", rf)
 	p.set("transaction.state.log.min.isr", minISR)
 	p.set("transaction.state.log.num.partitions", transactionPartitions)
-	if spec.atLeast(4, 1) {
+	if spec.atLeast(4, 0) { // 4.0 has share groups disabled, but validates their settings
 		p.set("share.coordinator.state.topic.replication.factor", rf)
 		p.set("share.coordinator.state.topic.min.isr", minISR)
 		p.set("share.coordinator.state.topic.num.partitions", 4)

@@ -38,6 +38,16 @@ var (
 	GroupLimits    = Feature{name: "a share group's own limits", first: release{4, 3}}
 	LostMarkers    = Feature{name: "the bug that loses markers", first: release{4, 3}, last: release{4, 4}}
 	OffsetTopicIDs = Feature{name: "topic IDs in TxnOffsetCommit", first: release{4, 4}}
+	// DeleteHorizon is the time at which a tombstone expires, stored in its batch (KIP-534).
+	DeleteHorizon = Feature{name: "delete horizons in batches", first: release{3, 1}}
+	// TimestampLimit rejects records that are more than an hour ahead.
+	TimestampLimit = Feature{name: "a default limit on timestamps", first: release{4, 0}}
+	// FetchTopicIDs came with Fetch v13.
+	FetchTopicIDs = Feature{name: "topic IDs in Fetch", first: release{3, 1}}
+	// ProduceTopicIDs came with Produce v13.
+	ProduceTopicIDs = Feature{name: "topic IDs in Produce", first: release{4, 1}}
+	// AbortMaySkipEpoch is KAFKA-19367. Sessions assume it of every 4.0 release, and so avoid the last epoch.
+	AbortMaySkipEpoch = Feature{name: "aborts that may skip an epoch", first: release{4, 0}, last: release{4, 0}}
 	// BrokerDeadLetters are those of KIP-1191.
 	BrokerDeadLetters = Feature{name: "dead letters that the broker writes", first: release{4, 4}}
 	// ModeledByTxntest is for tests that compare txntest with Kafka, response by response.

@@ -75,12 +75,15 @@ func TestServerStartsOnceAndEndsWhatNobodyUses(t *testing.T) {
 	defer releaseC()
 	require.NoError(t, client(t, c.Opts()).Ping(ctx))
 
-	spec.Secure = true
+	spec.Overrides = "num.partitions=3" // a second cluster, even if it cannot be secure
+	spec.Secure = spec.Has(kafkatest.SecureClusters)
 	s, releaseS, err := kafkatest.Lease(ctx, addr, spec)
 	require.NoError(t, err)
 	defer releaseS()
-	require.NoError(t, s.AddUser(ctx, "user"))
-	require.NoError(t, client(t, s.UserOpts("user")).Ping(ctx))
+	if spec.Secure {
+		require.NoError(t, s.AddUser(ctx, "user"))
+		require.NoError(t, client(t, s.UserOpts("user")).Ping(ctx))
+	}
 	end()
 	refused(t, s.Seeds()[0])
 	refused(t, c.Seeds()[0])

@@ -66,7 +66,10 @@ func TestRunEndsWithASignal(t *testing.T) {
 	defer conn.Close()
 	require.NoError(t, cmd.Process.Signal(os.Interrupt))
 	require.NoError(t, cmd.Wait())
-	require.Contains(t, said.String(), "transaction.version=0")
+	require.Contains(t, said.String(), "kafka "+kafkatest.Version())
+	if kafkatest.Latest().Has(kafkatest.TV2) { // earlier releases have no such setting
+		require.Contains(t, said.String(), "transaction.version=0")
+	}
 	_, err = net.Dial("tcp", seed)
 	require.Error(t, err)
 }
