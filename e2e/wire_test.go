@@ -124,8 +124,12 @@ func TestACommitterSendsNoData(t *testing.T) {
 			sent[kmsg.Key(r.Key)]++
 		}
 		require.Equal(t, len(txns), sent[kmsg.EndTxn])
+		allowed := []kmsg.Key{kmsg.ApiVersions, kmsg.Metadata, kmsg.FindCoordinator, kmsg.EndTxn}
+		if k.Kafka != nil && !kafkatest.Latest().Has(kafkatest.TV2) { // the epoch alone does not identify the transaction
+			allowed = append(allowed, kmsg.DescribeTransactions, kmsg.DescribeProducers)
+		}
 		for key := range sent {
-			require.Contains(t, []kmsg.Key{kmsg.ApiVersions, kmsg.Metadata, kmsg.FindCoordinator, kmsg.EndTxn}, key)
+			require.Contains(t, allowed, key)
 		}
 	})
 }
