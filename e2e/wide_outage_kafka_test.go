@@ -49,7 +49,7 @@ func wideAtTheLastEpoch(t *testing.T, c *kafkatest.Cluster) {
 			w.start()
 			require.NoError(t, <-w.begin("last"))
 		})
-		require.EqualValues(t, lastEpoch, w.s.ProducerEpoch())
+		require.Equal(t, lastEpoch, w.s.ProducerEpoch())
 		end()
 		w.write("next")
 		require.NotEqual(t, producerID, w.s.ProducerID())

@@ -18,7 +18,8 @@ import (
 
 // errStuckOpen is for transactions at epoch 32767. This library begins none there, but other
 // clients do after a timeout at the last epoch.
-var errStuckOpen = errors.New("brokers before Kafka 4.3 cannot end a transaction at producer epoch 32767, and it stays open until they are upgraded: use another transactional ID, and abort it with kafka-transactions.sh in each partition that \"ktxn hanging\" lists")
+var errStuckOpen = errors.New("brokers before Kafka 4.3 cannot end a transaction at producer epoch 32767, and it stays open until they are upgraded: " +
+	"use another transactional ID, and abort it with kafka-transactions.sh in each partition that \"ktxn hanging\" lists")
 
 // sendInit sends InitProducerId for an Initialize. Sessions of one ID take turns: see
 // transport.Client.TakeTurn. A result of ClassFenced means that there certainly is another
@@ -76,8 +77,7 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 	case who == ownerUnknowable:
 		return notSent(transport.ClassFatal, errOwnerUnknown)
 	case errors.Is(err, kerr.UnsupportedVersion) && !keep:
-		res = s.abortBeforeRenewal(ctx, lane, ours)
-		if errors.Is(res.Err, errOwnerUnknown) {
+		if res = s.abortBeforeRenewal(ctx, lane, ours); errors.Is(res.Err, errOwnerUnknown) {
 			return res
 		}
 	}
@@ -122,11 +122,9 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 			isRepeat = true // the error may be transient, as with any other request
 			continue
 		case who == ownerUnknowable, who == ownerUnclear && (isRejected || err == nil): // a retry would fail the same way
-			res.Class = transport.ClassFatal
-			res.Err = explained(errOwnerUnknown, res.Err)
+			res = asFatal(res, errOwnerUnknown)
 		case isRejected:
-			res.Class = transport.ClassFatal
-			res.Err = explained(errEpochRejected, res.Err)
+			res = asFatal(res, errEpochRejected)
 		}
 		return res
 	}
@@ -159,9 +157,15 @@ func (s *Session) abortBeforeRenewal(ctx context.Context, lane *transport.Lane, 
 	defer s.mu.Unlock()
 	// A renewal that got no response may have bumped the epoch. Only its repeat can show that.
 	if res.Class == transport.ClassFenced && !s.tenure.renewal.isLost {
-		res.Class = transport.ClassFatal
-		res.Err = explained(errOwnerUnknown, res.Err)
+		return asFatal(res, errOwnerUnknown)
 	}
+	return res
+}
+
+// asFatal returns a failed request's result as one that stops the session for a reason.
+func asFatal(res transport.Result, reason error) transport.Result {
+	res.Class = transport.ClassFatal
+	res.Err = explained(reason, res.Err)
 	return res
 }
 
