@@ -127,9 +127,12 @@ func TestCheckNamesMissingACLsOnKafka(t *testing.T) {
 	grant(kmsg.ACLOperationRead, kmsg.ACLOperationWrite)
 	results = u.check(t, exitOK, loop...)
 	require.Subset(t, results.with(check.OK), append(required, "transaction version 2", "share groups with a claim log"))
-	require.ElementsMatch(t, []string{
-		"lost markers", "DESCRIBE_CONFIGS on topic " + letters, "READ on topic " + out, "READ on topic __consumer_offsets", "ALTER on the cluster",
-	}, results.with(check.Warning))
+	losesMarkers := c.Spec().Has(kafkatest.LostMarkers)
+	warnings := []string{"DESCRIBE_CONFIGS on topic " + letters}
+	if losesMarkers {
+		warnings = append(warnings, "lost markers", "READ on topic "+out, "READ on topic __consumer_offsets", "ALTER on the cluster")
+	}
+	require.ElementsMatch(t, warnings, results.with(check.Warning))
 	require.Contains(t, u.check(t, exitFound, append(loop, "--share")...).with(check.Missing), "group "+group)
 
 	nc, err := netclient.New(c.Opts()...)
@@ -142,7 +145,10 @@ func TestCheckNamesMissingACLsOnKafka(t *testing.T) {
 	results = u.check(t, exitFound, "--group", shared, "--topic", in, "--share", "--claim-log", claims)
 	require.ElementsMatch(t, []string{"WRITE on transactional IDs " + shared + "/*", "WRITE on topic " + claims}, results.with(check.Missing))
 	require.ElementsMatch(t, []string{"share.auto.offset.reset", "share.isolation.level", "claim log " + claims}, results.with(check.Unverified))
-	require.Subset(t, results.with(check.OK), []string{"READ on group " + shared, "ALTER on the cluster"})
+	require.Contains(t, results.with(check.OK), "READ on group "+shared)
+	if losesMarkers {
+		require.Contains(t, results.with(check.OK), "ALTER on the cluster")
+	}
 
 	k.end(running, kgo.TryCommit)
 	listed, err := adm.ListTransactions(t.Context(), nil, nil)
