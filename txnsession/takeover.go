@@ -138,8 +138,7 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 // compares the epochs first, and bumps none: it ends the session's own transaction, and leaves a successor's alone. A
 // late copy is harmless, because the session begins nothing until the renewal has succeeded.
 func (s *Session) abortBeforeRenewal(ctx context.Context, lane *transport.Lane, held identity) transport.Result {
-	version, err := s.tc.TransactionVersion(ctx, s.id, false)
-	if err != nil || version >= 2 || s.renewalTakesOver(ctx) {
+	if !s.abortPredictsRenewal(ctx) {
 		return transport.Result{}
 	}
 	res := lane.Do(ctx, transport.Call{
@@ -169,14 +168,20 @@ func asFatal(res transport.Result, reason error) transport.Result {
 	return res
 }
 
-// renewalTakesOver reports whether InitProducerId is known to carry no identity, as before Kafka 2.5.
-func (s *Session) renewalTakesOver(ctx context.Context) bool {
+// abortPredictsRenewal reports whether the coordinator is known to reject a renewal with an epoch that it fences in an
+// abort. Before Kafka 2.5, a renewal carries no identity. A cluster with TV2 accepts the epoch before a timeout, even
+// from a client whose version caps exclude TV2.
+func (s *Session) abortPredictsRenewal(ctx context.Context) bool {
 	node, err := s.tc.Coordinator(ctx, transport.TxnCoordinator(s.id))
 	if err != nil {
 		return false
 	}
 	versions, err := s.tc.NodeVersions(ctx, node, false)
-	return err == nil && versions.MaxVersion(int16(kmsg.InitProducerID)) < 3
+	if err != nil {
+		return false
+	}
+	carriesIdentity := versions.MaxVersion(int16(kmsg.InitProducerID)) >= 3
+	return carriesIdentity && versions.Feature("transaction.version") < 2
 }
 
 // renewalKind returns the kind of InitProducerId that renews an ID with the given owner.

@@ -11,8 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -189,5 +191,25 @@ func TestTimeoutAfterACommitInDoubtIsNoFence(t *testing.T) {
 		s = k.afterTimeout(t, s, s.Initialize(k.Ctx()))
 		k.commitNext(s, "next")
 		require.Equal(t, []string{"next"}, k.committed())
+	})
+}
+
+// A TV2 coordinator accepts a renewal with the epoch before its timeout, even from a client without TV2.
+func TestClientCappedAt28ContinuesAfterATimeoutUnderTV2(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, k *kit) {
+		k.nc = k.client(kgo.MaxVersions(kversion.V2_8_0()))
+		s, _ := k.open("id", "lost", txnsession.TransactionTimeout(2*time.Second))
+		k.leaveUnresolved(s, faultnet.CutBefore)
+		k.timeOut(s)
+		err := s.Initialize(k.Ctx())
+		switch {
+		case k.old:
+			require.True(t, isOwnerUnknown(err), "%v", err)
+		case k.Kafka != nil && k.Kafka.Spec().Has(kafkatest.AbortMaySkipEpoch):
+			require.False(t, txnsession.IsFenced(err), "%v", err)
+		default:
+			require.NoError(t, err)
+		}
 	})
 }
