@@ -231,7 +231,7 @@ func (s *Session) leftOpen() leftTransaction {
 	return leftTransaction{
 		txn:              t,
 		mayBeOpen:        mayBeOpen,
-		commitUnresolved: mayBeOpen && (t.ending == committing || t.ending == commitQueued),
+		commitUnresolved: mayBeOpen && t.ending == committing, // a commit that is only queued may still be vetoed
 		prepared:         t.isPrepared() && t.ending == notEnding,
 		timeout:          s.timeoutLocked(),
 	}

@@ -311,3 +311,29 @@ func TestPoolCloseReportsATransactionThatStaysOpen(t *testing.T) {
 		require.ErrorIs(t, p.Close(k.Ctx()), kerr.TransactionalIDAuthorizationFailed)
 	})
 }
+
+// The pool repeats a commit that may have been sent, but must not send one that a participant can still veto.
+func TestPoolDoesNotCommitBeforeAParticipantHasVerified(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquireOpen(p, "vetoed")
+		verifying, veto := make(chan struct{}), make(chan error)
+		_, err := s.Enlist(&part{flush: func(context.Context) error {
+			close(verifying)
+			return <-veto
+		}}, txnsession.PhaseVerify)
+		require.NoError(t, err)
+		result := make(chan error)
+		go func() { result <- s.Commit(k.Ctx()) }()
+		<-verifying
+		ctx, cancel := context.WithTimeout(k.Ctx(), time.Second)
+		defer cancel()
+		require.Error(t, s.Close(ctx))
+		p.Release(s)
+		idleFor(5 * time.Second)
+		veto <- kerr.InvalidRecord
+		require.Error(t, <-result)
+		k.commitNext(k.acquire(p), "next")
+		require.Equal(t, []string{"next"}, k.committed())
+	})
+}
