@@ -10,6 +10,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -24,7 +25,7 @@ func TestInterruptedInitializeAfterAnInterruptedCommit(t *testing.T) {
 		p := k.producer(s)
 		k.open(s, p, "late")
 		late := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.CutLate})
-		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.Refuse, Times: faultnet.Forever})
+		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.Refuse, Times: faultnet.Forever, Match: isCommit})
 		ctx, cancel := context.WithCancel(k.Ctx())
 		ended := make(chan error, 1)
 		go func() { ended <- s.Commit(ctx) }()
@@ -32,7 +33,11 @@ func TestInterruptedInitializeAfterAnInterruptedCommit(t *testing.T) {
 		cancel()
 		require.True(t, txnsession.IsOutcomeUnknown(<-ended))
 
-		held := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.InitProducerID), Node: faultnet.Any, Action: faultnet.DelayRequest})
+		firstChange := kmsg.InitProducerID
+		if k.Kafka != nil && !k.Kafka.Spec().Has(kafkatest.DescribeTransactions) {
+			firstChange = kmsg.EndTxn // the abort that precedes a renewal there
+		}
+		held := k.Net.Inject(faultnet.Fault{Key: int16(firstChange), Node: faultnet.Any, Action: faultnet.DelayRequest})
 		ctx, cancel = context.WithCancel(k.Ctx())
 		go func() { ended <- s.Initialize(ctx) }()
 		require.NoError(t, held.WaitHits(k.Ctx(), 1))
@@ -53,4 +58,10 @@ func TestInterruptedInitializeAfterAnInterruptedCommit(t *testing.T) {
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.Equal(t, []string{"late", "next"}, testkit.Values(k.Committed()))
 	})
+}
+
+func isCommit(r faultnet.Request) bool {
+	req, _ := r.Decode()
+	end, isEnd := req.(*kmsg.EndTxnRequest)
+	return isEnd && end.Commit
 }
