@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"golang.org/x/sync/singleflight"
 )
 
@@ -24,6 +25,13 @@ const lookupTimeout = PropagationTime + 5*time.Second
 
 var errNoInput = errors.New("a broker does not know the input topic")
 
+// lacksInput reports whether a broker has responded to a lookup without knowing the input. A missing changelog then proves
+// nothing: with ZooKeeper, a broker that has restarted knows no topic until the controller has sent it the metadata.
+func lacksInput(l layout, err error) bool {
+	hasResponded := err == nil || errors.Is(err, kerr.UnknownTopicOrPartition)
+	return hasResponded && l.input.partitions == 0
+}
+
 // describe returns the current layout. It fails if the changelog cannot hold the table, or the topics have changed since
 // the first call. Concurrent calls, such as the restores of one rebalance, share their requests.
 func (w *watcher) describe(ctx context.Context) (layout, error) {
@@ -31,7 +39,7 @@ func (w *watcher) describe(ctx context.Context) (layout, error) {
 		ctx, cancel := context.WithTimeout(w.ctx, lookupTimeout)
 		defer cancel()
 		l, err := w.topics.describe(ctx)
-		if err == nil && l.input.partitions == 0 {
+		if lacksInput(l, err) {
 			err = errNoInput
 		}
 		if err != nil {
@@ -57,6 +65,9 @@ func (w *watcher) findChange() error {
 	ctx, cancel := context.WithTimeout(w.ctx, lookupTimeout)
 	defer cancel()
 	now, _, err := w.topics.lookUp(ctx)
+	if err != nil && lacksInput(now, err) {
+		return errNoInput
+	}
 	if err != nil {
 		return err
 	}
