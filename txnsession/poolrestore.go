@@ -249,36 +249,54 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 		epochBumped := found.owner != ownerUnclear && found.now != t.ident
 		timedOut := !s.cfg.twoPhase && time.Since(released) > left.timeout
 		mayCommit := left.prepared || left.commitUnresolved
-		if !mayCommit || epochBumped || timedOut {
+		switch {
+		case epochBumped, timedOut:
 			return found, nil
-		}
-		// Before Kafka 3.0 nothing reports the transaction as open, so waiting would let it time out.
-		mustRepeatCommit := found.cannotDescribe && left.commitUnresolved
-		if !mustRepeatCommit {
+		case found.cannotDescribe && !left.prepared:
+			return found, s.endUndescribed(ctx, left)
+		case mayCommit:
 			return found, errNotSeenEnded
 		}
+		return found, nil
 	case found.Verdict != Open:
 		return found, nil
 	case left.prepared:
 		return found, errStillPrepared
 	}
+	if err := s.resumeAndEnd(ctx, left); err != nil && !IsFenced(err) { // The next step checks the owner.
+		return found, err
+	}
+	return found, errNotSeenEnded
+}
+
+// endUndescribed is endLeftOpen before Kafka 3.0, where nothing reports a transaction as open. The response to its end may
+// be the only evidence. An abort cannot be left to the next Initialize, because a pool that is closing sends none.
+func (s *Session) endUndescribed(ctx context.Context, left leftTransaction) error {
+	err := s.resumeAndEnd(ctx, left)
+	hasNothingOpen := mayBeFence(err) || errors.Is(err, kerr.InvalidTxnState)
+	switch {
+	case hasNothingOpen && !left.commitUnresolved:
+		return nil // Initialize checks the owner
+	case IsFenced(err):
+		return errNotSeenEnded
+	}
+	return err
+}
+
+// resumeAndEnd repeats the unresolved commit of a transaction of s, or else aborts it.
+func (s *Session) resumeAndEnd(ctx context.Context, left leftTransaction) error {
+	t := left.txn
 	// AllowResumeOldRules is safe here: s begins no later transaction with this epoch.
 	open := PreparedTxn{TransactionalID: s.id, ProducerID: t.ident.ID, ProducerEpoch: t.ident.Epoch, TransactionVersion: t.version}
 	r, err := ResumePrepared(s.nc, open, AllowResumeOldRules())
 	if err != nil {
-		return found, err
+		return err
 	}
 	end := r.Abort
 	if left.commitUnresolved {
 		end = r.Commit
 	}
 	err = end(ctx)
-	_ = r.closeWithin(ctx)            // A resumed session sends nothing when it is closed.
-	if err != nil && !IsFenced(err) { // The next step checks the owner.
-		return found, err
-	}
-	if err == nil && found.cannotDescribe {
-		return found, nil // the response may be the only evidence
-	}
-	return found, errNotSeenEnded
+	_ = r.closeWithin(ctx) // A resumed session sends nothing when it is closed.
+	return err
 }

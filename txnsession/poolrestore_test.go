@@ -44,7 +44,7 @@ func TestPoolRestoresEveryState(t *testing.T) {
 			cutShort(k, kmsg.InitProducerID, s.Initialize)
 		}},
 		{"closed", txnsession.StateClosed, false, func(k *kit, s *txnsession.Session) { require.NoError(k, s.Close(k.Ctx())) }},
-		{"closed, abort lost", txnsession.StateClosed, false, func(k *kit, s *txnsession.Session) { cutShort(k, kmsg.EndTxn, s.Close) }},
+		{"closed, abort lost", txnsession.StateClosed, false, func(k *kit, s *txnsession.Session) { k.closeWithoutAbort(s) }},
 		{"closed, commit lost", txnsession.StateClosed, true, func(k *kit, s *txnsession.Session) {
 			k.leaveUnresolved(s, faultnet.CutBefore)
 			require.NoError(k, s.Close(k.Ctx()))
@@ -78,6 +78,52 @@ func TestPoolRestoresEveryState(t *testing.T) {
 			return // describe has no timeout there
 		}
 		requireTagged(t, 3*time.Minute, k.describe("p-0").TimeoutMillis) // a replacement has the pool's options
+	})
+}
+
+// closeWithoutAbort closes a session whose abort never arrives.
+func (k *kit) closeWithoutAbort(s *txnsession.Session) {
+	k.Helper()
+	cut := k.inject(kmsg.EndTxn, faultnet.CutBefore, forever, 0)
+	defer cut.Remove()
+	require.Error(k, s.Close(k.until(cut, 2)))
+}
+
+func TestPoolCloseRepeatsALostAbort(t *testing.T) {
+	eachAnd28(t, func(t *testing.T, k *kit) {
+		p := k.pool(1, txnsession.TransactionTimeout(3*time.Minute))
+		s := k.acquireOpen(p, "aborted")
+		k.closeWithoutAbort(s)
+		p.Release(s)
+		require.NoError(t, p.Close(k.Ctx()))
+		require.Eventually(t, func() bool { return k.describe("p-0").State != "Ongoing" }, 30*time.Second, 10*time.Millisecond)
+		require.Empty(t, k.committed())
+	})
+}
+
+func TestPoolCloseReportsADeniedAbortOnOldKafka(t *testing.T) {
+	on28(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquireOpen(p, "open")
+		k.closeWithoutAbort(s)
+		k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.TransactionalIDAuthorizationFailed.Code)
+		p.Release(s)
+		require.ErrorIs(t, p.Close(k.Ctx()), kerr.TransactionalIDAuthorizationFailed)
+	})
+}
+
+func TestPoolContinuesIfItsRepeatedAbortIsRejectedOnOldKafka(t *testing.T) {
+	on28(t, func(t *testing.T, k *kit) {
+		p := k.pool(1, txnsession.TransactionTimeout(10*time.Minute))
+		s := k.acquireOpen(p, "aborted")
+		k.closeWithoutAbort(s)
+		rejected := k.inject(kmsg.EndTxn, faultnet.Answer, 1, kerr.InvalidTxnState.Code)
+		released := time.Now()
+		p.Release(s)
+		k.commitNext(k.acquire(p), "next")
+		require.Less(t, time.Since(released), 10*time.Second, "on the bubble's clock")
+		require.Positive(t, rejected.Hits())
+		require.Equal(t, []string{"next"}, k.committed())
 	})
 }
 
@@ -146,7 +192,7 @@ func TestPoolWaitsForRunningPrepareAndItsTimeout(t *testing.T) {
 func TestPoolDoesNotFenceItsSuccessor(t *testing.T) {
 	t.Parallel()
 	eachAnd28(t, func(t *testing.T, k *kit) {
-		for _, how := range []string{"fenced", "open", "prepared", "closed"} {
+		for _, how := range []string{"fenced", "open", "prepared", "closed", "abort lost"} {
 			t.Log(how)
 			p := k.pool(2)
 			s, other := k.acquireOpen(p, "old"), k.acquire(p)
@@ -154,6 +200,8 @@ func TestPoolDoesNotFenceItsSuccessor(t *testing.T) {
 			case "prepared":
 				_, err := s.Prepare(k.Ctx())
 				require.NoError(t, err)
+			case "abort lost":
+				k.closeWithoutAbort(s)
 			case "closed":
 				require.NoError(t, s.Close(k.Ctx()))
 			}
@@ -171,7 +219,7 @@ func TestPoolDoesNotFenceItsSuccessor(t *testing.T) {
 			require.NoError(t, p.Close(k.Ctx()))
 			require.NoError(t, next.Commit(k.Ctx()))
 		}
-		require.Equal(t, []string{"fenced", "open", "prepared", "closed"}, k.committed())
+		require.Equal(t, []string{"fenced", "open", "prepared", "closed", "abort lost"}, k.committed())
 	})
 }
 
