@@ -24,6 +24,9 @@ func (r *run) disturb(ctx context.Context) error {
 		if err := pause(ctx, r.cfg.Rest); err != nil {
 			return err
 		}
+		if err := r.c.RestartWedged(ctx); err != nil {
+			return err
+		}
 		if time.Now().After(end) && freezes >= r.cfg.Freezes && kills >= r.cfg.Kills && longCuts > 0 {
 			return nil
 		}

@@ -47,7 +47,12 @@ func (c *Cluster) Restart(ctx context.Context, id int) error {
 			return err
 		}
 		return c.onNode(ctx, n.id, func(ctx context.Context, p peer) error {
-			return poll(ctx, fmt.Sprintf("node %d is in sync", n.id), p.inSync)
+			return poll(ctx, fmt.Sprintf("node %d is in sync", n.id), func(ctx context.Context) error {
+				if err := c.RestartWedged(ctx); err != nil {
+					return err
+				}
+				return p.inSync(ctx)
+			})
 		})
 	})
 }
