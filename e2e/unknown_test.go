@@ -34,7 +34,7 @@ func TestInterruptedInitializeAfterAnInterruptedCommit(t *testing.T) {
 		require.True(t, txnsession.IsOutcomeUnknown(<-ended))
 
 		firstChange := kmsg.InitProducerID
-		if k.Kafka != nil && !k.Kafka.Spec().Has(kafkatest.DescribeTransactions) {
+		if k.Lacks(kafkatest.DescribeTransactions) {
 			firstChange = kmsg.EndTxn // the abort that precedes a renewal there
 		}
 		held := k.Net.Inject(faultnet.Fault{Key: int16(firstChange), Node: faultnet.Any, Action: faultnet.DelayRequest})

@@ -190,7 +190,7 @@ func start(on *testkit.Kit, c *txntest.Cluster) *kit {
 func startWithBackoff(on *testkit.Kit, c *txntest.Cluster, backoff time.Duration) *kit {
 	on.Helper()
 	k := &kit{Kit: on, cluster: c, backoff: backoff}
-	k.before30 = on.Kafka != nil && !on.Kafka.Spec().Has(kafkatest.DescribeTransactions)
+	k.before30 = on.Lacks(kafkatest.DescribeTransactions)
 	k.nc, k.raw = k.client(), k.kgo()
 	return k
 }

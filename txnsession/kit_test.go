@@ -190,7 +190,7 @@ func (k *kit) outcome(s *txnsession.Session) (txnsession.Verdict, txnsession.Evi
 // describe queries the coordinator directly, bypassing the code under test.
 func (k *kit) describe(id string) kmsg.DescribeTransactionsResponseTransactionState {
 	k.Helper()
-	if k.Kafka != nil && !k.Kafka.Spec().Has(kafkatest.DescribeTransactions) {
+	if k.Lacks(kafkatest.DescribeTransactions) {
 		txn, err := kafkatest.DescribeTxn(k.Ctx(), k.Kafka, k.id(id))
 		require.NoError(k, err)
 		return kmsg.DescribeTransactionsResponseTransactionState{State: txn.State, ProducerID: txn.ProducerID, ProducerEpoch: txn.Epoch}

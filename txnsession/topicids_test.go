@@ -144,7 +144,7 @@ func TestRequestsForPinnedTopicIDs(t *testing.T) {
 				checks++
 			}
 		}
-		brokerHasV6 := k.Kafka == nil || k.Kafka.Spec().Has(kafkatest.OffsetTopicIDs)
+		brokerHasV6 := !k.Lacks(kafkatest.OffsetTopicIDs)
 		if brokerHasV6 && !k.old {
 			require.Zero(t, checks)
 		} else {

@@ -104,6 +104,11 @@ func (k *Kit) Needs(features ...kafkatest.Feature) {
 	}
 }
 
+// Lacks reports whether the test runs on a real Kafka whose release lacks the feature.
+func (k *Kit) Lacks(feature kafkatest.Feature) bool {
+	return k.Kafka != nil && !k.Kafka.Spec().Has(feature)
+}
+
 // NewNet replaces the network for clients created from now on.
 func (k *Kit) NewNet(opts ...faultnet.Option) {
 	if k.Dial != nil {
