@@ -65,6 +65,7 @@ func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
 		"each session with fixed lanes has sent its commit")
 	require.NoError(t, c.Continue(frozen))
 	woken := time.Now()
+	require.NoError(t, c.Unwedge(k.Ctx()))
 	require.NoError(t, commits.Wait())
 	t.Logf("every commit was resolved %v after the frozen node had woken", time.Since(woken))
 

@@ -24,11 +24,8 @@ func (r *run) disturb(ctx context.Context) error {
 		if err := pause(ctx, r.cfg.Rest); err != nil {
 			return err
 		}
-		if err := r.c.RestartWedged(ctx); err != nil {
-			return err
-		}
 		if time.Now().After(end) && freezes >= r.cfg.Freezes && kills >= r.cfg.Kills && longCuts > 0 {
-			return nil
+			return r.c.Unwedge(ctx)
 		}
 		var err error
 		switch i % 6 {

@@ -46,13 +46,18 @@ func (c *Cluster) Restart(ctx context.Context, id int) error {
 		if err := c.rejoin(ctx, n); err != nil {
 			return err
 		}
-		return c.onNode(ctx, n.id, func(ctx context.Context, p peer) error {
-			return poll(ctx, fmt.Sprintf("node %d is in sync", n.id), func(ctx context.Context) error {
-				if err := c.RestartWedged(ctx); err != nil {
-					return err
-				}
-				return p.inSync(ctx)
-			})
+		return c.awaitSync(ctx, n.id, n.id)
+	})
+}
+
+// awaitSync waits until the node observer lists the node id as in sync, which a wedged leader would prevent.
+func (c *Cluster) awaitSync(ctx context.Context, id, observer int) error {
+	return c.onNode(ctx, observer, func(ctx context.Context, p peer) error {
+		return poll(ctx, fmt.Sprintf("node %d is in sync", id), func(ctx context.Context) error {
+			if err := c.restartWedged(ctx); err != nil {
+				return err
+			}
+			return p.inSync(ctx, int32(id))
 		})
 	})
 }
@@ -82,9 +87,9 @@ func (c *Cluster) disturb(id int, f func(*node) error) error {
 	return f(c.nodes[id-1])
 }
 
-// inSync returns nil if the node is an in-sync replica of all its partitions that have
+// inSync returns nil if the node id is an in-sync replica of all its partitions that have
 // a leader.
-func (p peer) inSync(ctx context.Context) error {
+func (p peer) inSync(ctx context.Context, id int32) error {
 	req := kmsg.NewPtrMetadataRequest() // nil topics: all
 	resp, err := req.RequestWith(ctx, p)
 	if err != nil {
@@ -92,7 +97,7 @@ func (p peer) inSync(ctx context.Context) error {
 	}
 	for _, t := range resp.Topics {
 		for _, pt := range t.Partitions {
-			if pt.Leader >= 0 && slices.Contains(pt.Replicas, int32(p.id)) && !slices.Contains(pt.ISR, int32(p.id)) {
+			if pt.Leader >= 0 && slices.Contains(pt.Replicas, id) && !slices.Contains(pt.ISR, id) {
 				return fmt.Errorf("%s-%d is not in sync", *t.Topic, pt.Partition)
 			}
 		}

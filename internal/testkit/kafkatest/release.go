@@ -48,7 +48,7 @@ var (
 	ProduceTopicIDs = Feature{name: "topic IDs in Produce", first: release{4, 1}}
 	// AbortMaySkipEpoch is KAFKA-19367. Sessions assume it of every 4.0 release, and so avoid the last epoch.
 	AbortMaySkipEpoch = Feature{name: "aborts that may skip an epoch", first: release{4, 0}, last: release{4, 0}}
-	// coordinatorReloads is KAFKA-15468: see [Cluster.RestartWedged]. Earlier releases run with ZooKeeper.
+	// coordinatorReloads is KAFKA-15468: see [Cluster.Unwedge]. Earlier releases run with ZooKeeper.
 	coordinatorReloads = Feature{name: "coordinators that reload at each ISR change", first: release{3, 3}, last: release{3, 7}}
 	// BrokerDeadLetters are those of KIP-1191.
 	BrokerDeadLetters = Feature{name: "dead letters that the broker writes", first: release{4, 4}}

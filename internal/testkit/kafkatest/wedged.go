@@ -7,13 +7,41 @@ import (
 	"os"
 )
 
-// RestartWedged restarts each node that KAFKA-15468 has wedged, as an operator must. On a release without that bug it
-// does nothing, so that a wedged node fails the test.
+// Unwedge repairs what KAFKA-15468 has broken during a failover, as an operator must. All nodes must be running. On a
+// release without that bug it does nothing, so that a wedged node fails the test.
 //
-// With KRaft before 3.8, a transaction coordinator reloads its state whenever its partition's ISR changes. A write that was
-// pending then throws an exception in whichever thread completes it. If that thread was applying metadata or the
-// controller's response, the node skips the rest of it, and its partitions never get in sync again.
-func (c *Cluster) RestartWedged(ctx context.Context) error {
+// With KRaft before 3.8, a transaction coordinator reloads its state whenever its partition's ISR changes. That can drop a
+// transaction's markers without a trace, and its ID then stays busy until another node loads it. So Unwedge waits for
+// the last change of an ISR, and then moves each coordinator.
+func (c *Cluster) Unwedge(ctx context.Context) error {
+	if !c.spec.Has(coordinatorReloads) {
+		return nil
+	}
+	next := func(id int) int { return id%len(c.nodes) + 1 }
+	for _, n := range c.nodes {
+		// A node that has just woken still believes that it is in sync, so ask another.
+		if err := c.awaitSync(ctx, n.id, next(n.id)); err != nil {
+			return err
+		}
+	}
+	return c.onNode(ctx, 1, func(ctx context.Context, p peer) error {
+		leaders, err := p.leaders(ctx, transactionTopic)
+		if err != nil {
+			return err
+		}
+		for partition, leader := range leaders {
+			if err := c.MoveLeader(ctx, transactionTopic, partition, next(leader)); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+}
+
+// restartWedged restarts each node that needs more than a move of its coordinators. A write that was pending at a reload
+// throws an exception in whichever thread completes it. If that thread was applying metadata or the controller's response,
+// the node skips the rest of it, and its partitions never get in sync again.
+func (c *Cluster) restartWedged(ctx context.Context) error {
 	if !c.spec.Has(coordinatorReloads) {
 		return nil
 	}
