@@ -195,9 +195,14 @@ func TestFrozenMemberLosesItsLocksBeforeOthersAreDeadLettered(t *testing.T) {
 		}[k.d.Kind])
 		k.exec("CREATE TABLE balance (total bigint)", "INSERT INTO balance VALUES (0)")
 		k.produce(6)
-		frozen := k.faults.Inject(sqlfault.Fault{Match: "^UPDATE balance", Action: sqlfault.FreezeAfter})
+		locked := make(chan struct{})
+		frozen := k.faults.Inject(sqlfault.Fault{Match: "^UPDATE balance", Action: sqlfault.FreezeAfter, OnHit: func() { close(locked) }})
+		var updates atomic.Int32
 		loop := k.start(k.handler(func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
 			if number(r) < 2 {
+				if updates.Add(1) > 1 {
+					<-locked // or this update could overtake the one that freezes, and never wait for its lock
+				}
 				if _, err := tx.ExecContext(ctx, "UPDATE balance SET total = total + 1"); err != nil {
 					return err
 				}
