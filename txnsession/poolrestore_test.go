@@ -101,15 +101,22 @@ func TestPoolCloseRepeatsALostAbort(t *testing.T) {
 	})
 }
 
-func TestPoolCloseReportsADeniedAbortOnOldKafka(t *testing.T) {
-	on28(t, func(t *testing.T, k *kit) {
-		p := k.pool(1)
-		s := k.acquireOpen(p, "open")
-		k.closeWithoutAbort(s)
-		k.inject(kmsg.EndTxn, faultnet.Answer, forever, kerr.TransactionalIDAuthorizationFailed.Code)
-		p.Release(s)
-		require.ErrorIs(t, p.Close(k.Ctx()), kerr.TransactionalIDAuthorizationFailed)
-	})
+func TestPoolCloseReportsARejectedAbortOnlyIfSomethingMayBeOpenOnOldKafka(t *testing.T) {
+	for rejection, want := range map[*kerr.Error]error{
+		kerr.TransactionalIDAuthorizationFailed: kerr.TransactionalIDAuthorizationFailed,
+		kerr.InvalidTxnState:                    nil,
+		kerr.ProducerFenced:                     nil,
+	} {
+		on28(t, func(t *testing.T, k *kit) {
+			p := k.pool(1)
+			s := k.acquireOpen(p, "open")
+			k.closeWithoutAbort(s)
+			rejected := k.inject(kmsg.EndTxn, faultnet.Answer, forever, rejection.Code)
+			p.Release(s)
+			require.ErrorIs(t, p.Close(k.Ctx()), want, rejection.Message)
+			require.Positive(t, rejected.Hits())
+		})
+	}
 }
 
 func TestPoolContinuesIfItsRepeatedAbortIsRejectedOnOldKafka(t *testing.T) {
