@@ -13,9 +13,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/goleak"
 
+	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
@@ -186,6 +188,11 @@ func (k *kit) delete(topic string) {
 	k.Helper()
 	_, err := kadm.NewClient(k.raw).DeleteTopic(k.ctx(), topic)
 	require.NoError(k, err)
+	// The controller responds before the broker has applied the deletion. Until then, writes succeed.
+	k.eventually(func() bool {
+		resp, err := request.Metadata(topic).RequestWith(k.ctx(), k.raw)
+		return err == nil && resp.Topics[0].ErrorCode == kerr.UnknownTopicOrPartition.Code
+	}, "the broker has deleted the topic")
 }
 
 func (k *kit) ctx() context.Context {
