@@ -20,11 +20,12 @@ import (
 // Likewise, a delayed Produce could arrive after its transaction's abort marker. Before TV2, Begin
 // therefore reinitializes, which bumps the epoch, after any request that got no response, after a
 // failed transaction is aborted, and after a prepared one, for which another process may send an EndTxn.
-// The shared epoch needs two more safeguards: mayBeStale and resume_check.go.
+// The shared epoch needs three more safeguards: mayBeStale, resume_check.go and fencingabort.go.
 //
-// One limit remains. A delayed AddPartitionsToTxn or AddOffsetsToTxn can open an empty transaction
-// after a commit. The next Begin normally ends it by reinitializing. If it times out first, the owner
-// may be unknowable: see owner_rules.go. No data is lost.
+// docs/compatibility.md lists the limits before Kafka 3.7. One more remains on later releases: a delayed
+// AddPartitionsToTxn or AddOffsetsToTxn can open an empty transaction after a commit. The next Begin
+// normally ends it by reinitializing. If it times out first, the owner may
+// be unknowable: see owner_rules.go. No data is lost.
 //
 // Initialize always queries the transaction version, whereas Begin uses a cached one: for 30 s with
 // TV2, and for 2 s before it. The older protocol remains valid after an upgrade, so only an

@@ -179,6 +179,11 @@ func (s *Session) abortOpen(ctx context.Context) error {
 // abortAfterFailedInit aborts a transaction that a failed Initialize should have
 // aborted. If its InitProducerId was applied anyway, there is nothing left to abort.
 func (s *Session) abortAfterFailedInit(ctx context.Context, t *transaction) error {
+	if s.needsFencingAbort(ctx, t) {
+		if r := s.tryFencingAbort(ctx, t); r != nil {
+			return r.err
+		}
+	}
 	res, _, err := s.sendEnd(ctx, "close", t, false, nil)
 	switch {
 	case err != nil:

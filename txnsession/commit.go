@@ -78,6 +78,9 @@ func (s *Session) Commit(ctx context.Context) error {
 // the wait. If it is canceled before the request is sent, the session is in
 // StateAbortableError, because the participants may have dropped work.
 //
+// On Kafka 3.0 to 3.6, if a write has got no response, Abort bumps the epoch instead of
+// sending EndTxn, so that the write cannot arrive later. It then also waits for the markers.
+//
 // If Abort fails without being rejected, the next Begin finishes the abort. So you may
 // defer Abort with a context that could be done by then. Until that Begin, consumers
 // wait for the transaction, at most for its timeout.
@@ -249,6 +252,11 @@ func (s *Session) discardFailed(op string, err error) error {
 func (s *Session) tryEnd(ctx context.Context, op string, t *transaction, commit bool, participants []*Txn) (reply, error) {
 	if r := s.checkBeforeEnd(ctx, t, commit); r != nil {
 		return *r, nil
+	}
+	if !commit && s.needsFencingAbort(ctx, t) {
+		if r := s.tryFencingAbort(ctx, t); r != nil {
+			return *r, nil
+		}
 	}
 	res, r, err := s.sendEnd(ctx, op, t, commit, participants)
 	switch {

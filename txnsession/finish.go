@@ -44,7 +44,7 @@ func (s *Session) finish(op string, t *transaction, commit bool, r reply, last b
 func (s *Session) unresolvedLocked(op string, t *transaction, c conclusion, f flags, err error) error {
 	sent := t.ending >= committing
 	if !sent {
-		f |= isNeverSent
+		f |= flagIf(!t.sentFencingAbort, isNeverSent)
 		if c.verdict != Unknown {
 			f &^= isUnknown
 		}
@@ -141,6 +141,8 @@ func (s *Session) explainConclusion(c conclusion, r reply) (callErr, fatalCause 
 func (c conclusion) evidence(t *transaction, r reply) Evidence {
 	ev := Evidence{Source: "answer", ProducerEpoch: t.ident.Epoch}
 	switch {
+	case c.applied && t.sentFencingAbort:
+		ev.Text = "the coordinator has confirmed the abort"
 	case c.applied:
 		ev.Text = "EndTxn succeeded"
 	case c.verdict == Unknown:

@@ -262,6 +262,9 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 		return found, nil
 	case left.prepared:
 		return found, errStillPrepared
+	case s.needsFencingAbort(ctx, t):
+		next, res := s.sendFencingAbort(ctx, t)
+		return finding{owner: ownerUs, now: next}, res.Err
 	}
 	if err := s.resumeAndEnd(ctx, left); err != nil && !IsFenced(err) { // The next step checks the owner.
 		return found, err

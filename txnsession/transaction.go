@@ -51,6 +51,7 @@ type transaction struct {
 	failed             bool                    // it has been in an abortable error state
 	endInDoubt         bool                    // an EndTxn of this session got no response, or a response that may be stale
 	workInDoubt        bool                    // a request that adds work got no response, and may still arrive
+	sentFencingAbort   bool                    // an InitProducerId was sent to abort it: see fencingabort.go
 	foundAborted       bool                    // a broker has rejected its epoch, or the coordinator has aborted it without being asked
 	passedResumeCheck  bool                    // checkResumed has found that it ran under TV2, and need not check again
 	staged             bool                    // share acknowledgements are or may be part of it

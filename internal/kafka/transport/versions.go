@@ -344,6 +344,11 @@ func (c *Client) RecentTransactionVersion(ctx context.Context, id string, age ti
 	return v.Feature(featureTransactionVersion), nil
 }
 
+// CoordinatorVersions returns the versions of the transactional ID's coordinator. It retries as TransactionVersion does.
+func (c *Client) CoordinatorVersions(ctx context.Context, id string) (*NodeVersions, error) {
+	return c.coordinatorVersions(ctx, id, VersionsAge)
+}
+
 // kafka41 is the highest metadata.version that Kafka 4.1 supports.
 const kafka41 = 27
 
