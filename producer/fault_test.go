@@ -101,7 +101,12 @@ func TestRejectedRecordFailsTheTransaction(t *testing.T) {
 				require.NoError(t, s.Abort(k.Ctx()))
 				require.NoError(t, p.Flush(k.Ctx()))
 				late.require(t, 1, txnsession.ErrState)
-				require.NotZero(t, k.Requests(kmsg.EndTxn))
+				isInDoubt := code.Code == kerr.UnknownServerError.Code
+				if isInDoubt && k.Kafka != nil && k.Kafka.Spec().Has(kafkatest.FencingAborts) {
+					require.Greater(t, s.ProducerEpoch(), epoch)
+				} else {
+					require.NotZero(t, k.Requests(kmsg.EndTxn))
+				}
 				if !k.Backend.TV0 {
 					require.Equal(t, epoch+1, s.ProducerEpoch(), "by the EndTxn alone")
 				}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -41,6 +42,9 @@ var transactionEnds = map[string]func(*kit, *txnsession.Session) []string{
 		return []string{"first"}
 	},
 	"abort without a response": func(k *kit, s *txnsession.Session) []string {
+		if k.Kafka != nil && k.Kafka.Spec().Has(kafkatest.FencingAborts) {
+			k.Skip("the abort bumps the epoch, so the late request opens nothing: unset KTXN_KAFKA_VERSION")
+		}
 		cut := k.inject(kmsg.EndTxn, faultnet.CutAfter, forever, 0)
 		defer cut.Remove()
 		require.Error(k, s.Abort(k.until(cut, 2)))

@@ -48,6 +48,8 @@ var (
 	ProduceTopicIDs = Feature{name: "topic IDs in Produce", first: release{4, 1}}
 	// AbortMaySkipEpoch is KAFKA-19367. Sessions assume it of every 4.0 release, and so avoid the last epoch.
 	AbortMaySkipEpoch = Feature{name: "aborts that may skip an epoch", first: release{4, 0}, last: release{4, 0}}
+	// FencingAborts are how a session aborts, with InitProducerId, if a request of the transaction is in doubt.
+	FencingAborts = Feature{name: "aborts with a new epoch", first: release{3, 0}, last: release{3, 6}}
 	// coordinatorReloads is KAFKA-15468: see [Cluster.Unwedge]. Earlier releases run with ZooKeeper.
 	coordinatorReloads = Feature{name: "coordinators that reload at each ISR change", first: release{3, 3}, last: release{3, 7}}
 	// BrokerDeadLetters are those of KIP-1191.
