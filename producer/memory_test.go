@@ -2,7 +2,10 @@ package producer_test
 
 import (
 	"context"
+	"os"
+	"os/exec"
 	"runtime"
+	"slices"
 	"strconv"
 	"testing"
 	"testing/synctest"
@@ -15,8 +18,15 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// The cluster shares the heap with the sessions, so the test counts what is freed without them.
+// The cluster shares the heap with the sessions, so the test counts what is freed without them. It needs a process of its own,
+// or that count would include whatever an earlier test's timer releases meanwhile.
 func TestIdleSessionWithItsProducerIsSmall(t *testing.T) {
+	if alone := "-test.run=^" + t.Name() + "$"; !slices.Contains(os.Args, alone) {
+		output, err := exec.CommandContext(t.Context(), os.Args[0], alone, "-test.v").CombinedOutput()
+		require.NoError(t, err, "%s", output)
+		require.Contains(t, string(output), "--- PASS: "+t.Name())
+		return
+	}
 	for _, version := range []int16{2, 0} {
 		synctest.Test(t, func(t *testing.T) {
 			cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(6, "t"), txntest.TransactionVersion(version))
