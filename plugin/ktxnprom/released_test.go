@@ -1,6 +1,6 @@
 package ktxnprom_test
 
-// released has the names and sorted labels that the releases up to 7562c095 exported, except for those that need
+// released has the names and sorted labels that the releases up to 1185f17c exported, except for those that need
 // a database or a postponed record.
 var released = []string{
 	"ktxn_commit_duration_seconds",
@@ -48,4 +48,5 @@ var released = []string{
 	"ktxn_view_staleness_seconds topic",
 	"ktxn_view_keys topic",
 	"ktxn_view_size_bytes topic",
+	"ktxn_dropped_records_total cause",
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // lastRelease is what -publish compares with.
-const lastRelease = "7562c095"
+const lastRelease = "1185f17c"
 
 // publish measures rows, unless it is given their files. They replace those of the same name in the published
 // results, from which it then makes the docs' tables and plot. What was measured is kept even if another row fails.
