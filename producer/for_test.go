@@ -72,9 +72,6 @@ func TestForProducerIsClosedWithItsSession(t *testing.T) {
 	})
 }
 
-// forTopic is one place in a program that passes different topics.
-//
-//go:noinline
 func forTopic(t *testing.T, s *txnsession.Session, topic string) {
 	t.Helper()
 	_, err := producer.For(s, kgo.DefaultProduceTopic(topic))
@@ -82,31 +79,39 @@ func forTopic(t *testing.T, s *txnsession.Session, topic string) {
 }
 
 func TestForWarnsOnceOfAnotherTopic(t *testing.T) {
-	for name, tc := range map[string]struct {
-		usualCalls int
-		pause      time.Duration
-	}{
-		"in the second call": {usualCalls: 1},
-		"after many calls":   {usualCalls: 100, pause: 10 * time.Second},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
-				log := k.logging()
-				for _, id := range []string{"a", "b"} {
-					s := k.Session(k.nc, id)
-					for range tc.usualCalls {
-						forTopic(t, s, "orders")
-					}
-					_, err := producer.For(s, kgo.ProducerLinger(0))
-					require.NoError(t, err)
-					pass(tc.pause)
-					forTopic(t, s, "audit")
-				}
-				require.Len(t, log.Lines(""), 1)
-				require.Len(t, log.Lines("topic=orders ignored_topic=audit"), 1)
-			})
-		})
-	}
+	inBubble(t, func(t *testing.T, k *kit) {
+		log := k.logging()
+		for _, id := range []string{"a", "b"} {
+			s := k.Session(k.nc, id)
+			forTopic(t, s, "orders")
+			forTopic(t, s, "audit")
+			require.Len(t, log.Lines(""), 1)
+			require.Len(t, log.Lines("topic=orders ignored_topic=audit"), 1)
+			pass(10 * time.Second)
+		}
+	})
+}
+
+func TestForReadsLaterOptionsOnceInTenSecondsPerNetclient(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		log := k.logging()
+		s, other := k.Session(k.nc, "a"), k.Session(k.nc, "b")
+		for range 100 {
+			forTopic(t, s, "orders")
+		}
+		pass(10 * time.Second)
+		_, err := producer.For(s, kgo.ProducerLinger(0))
+		require.NoError(t, err)
+		require.Empty(t, log.Lines(""), "no call has named another topic")
+
+		pass(9 * time.Second)
+		forTopic(t, other, "orders")
+		forTopic(t, other, "audit")
+		require.Empty(t, log.Lines(""), "the options were not read")
+		pass(time.Second)
+		forTopic(t, other, "audit")
+		require.Len(t, log.Lines("topic=orders ignored_topic=audit"), 1)
+	})
 }
 
 func TestForRarelyReadsTheUsualOptions(t *testing.T) {

@@ -29,9 +29,19 @@ func (k *kit) withLog() *testkit.Log {
 // produceTo writes a record to partition 0 without a promise.
 func (k *kit) produceTo(ctx context.Context, s *txnsession.Session, value string) {
 	k.Helper()
+	k.producerFor(s).Produce(ctx, k.newRecord(value), nil)
+}
+
+func (k *kit) producerFor(s *txnsession.Session) *producer.Producer {
+	k.Helper()
 	out, err := producer.For(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(k, err)
-	out.Produce(ctx, &kgo.Record{Topic: k.Topic, Value: []byte(value)}, nil)
+	return out
+}
+
+// newRecord returns a record for partition 0.
+func (k *kit) newRecord(value string) *kgo.Record {
+	return &kgo.Record{Topic: k.Topic, Value: []byte(value)}
 }
 
 var errDeclined = errors.New("the card was declined")
@@ -48,30 +58,110 @@ func (k *kit) failedRequest(ctx context.Context, p *txnsession.Pool) (late conte
 }
 
 func TestLateWorkStaysOutOfTheNextRequest(t *testing.T) {
-	onTV2(t, func(t *testing.T, k *kit) {
-		log := k.withLog()
+	for name, fail := range map[string]func(cancel func()) error{
+		"error":    func(func()) error { return errDeclined },
+		"panic":    func(func()) error { panic("bug") },
+		"canceled": func(cancel func()) error { cancel(); return nil },
+	} {
+		t.Run(name, func(t *testing.T) {
+			onTV2(t, func(t *testing.T, k *kit) {
+				log := k.withLog()
+				p := k.pool(1)
+				canceled, handle := k.leftBehind(p, fail)
+				late := context.WithoutCancel(canceled)
+				require.NoError(t, p.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
+					handle.Produce(late, k.newRecord("late, and first"), nil)
+					k.produceTo(ctx, s, "a")
+					handle.Produce(canceled, k.newRecord("late, and canceled"), nil)
+					handle.TryProduce(late, k.newRecord("late"), nil)
+					require.ErrorIs(t, handle.ProduceSync(late, k.newRecord("late, with a result")).FirstErr(), txnsession.ErrState)
+					require.ErrorIs(t, k.sendOffsets(late, s), txnsession.ErrState)
+					require.ErrorIs(t, s.Commit(late), txnsession.ErrState)
+					require.ErrorIs(t, s.Abort(late), txnsession.ErrState)
+					require.ErrorIs(t, preparing(s)(late), txnsession.ErrState)
+					k.produceTo(t.Context(), s, "b") // a context from no Do is accepted
+					return nil
+				}))
+
+				s := k.acquire(p)
+				require.NoError(t, s.Begin(k.Ctx()))
+				handle.Produce(late, k.newRecord("late, after Acquire"), nil)
+				require.NoError(t, s.Commit(k.Ctx()))
+
+				require.Equal(t, []string{"a", "b"}, k.committed())
+				require.Len(t, log.Lines("ERROR a record without a promise was dropped: its producer and context are from a Pool.Do that has failed"), 1)
+			})
+		})
+	}
+}
+
+// leftBehind runs a Do whose function returns the result of end, and recovers from its panic. It returns what a
+// goroutine of that Do would still have: the context, which is canceled by then, and the producer.
+func (k *kit) leftBehind(p *txnsession.Pool, end func(cancel func()) error) (late context.Context, handle *producer.Producer) {
+	ctx, cancel := context.WithCancel(k.Ctx())
+	defer cancel()
+	defer func() { _ = recover() }()
+	_ = p.Do(ctx, func(ctx context.Context, s *txnsession.Session) error {
+		late = ctx //nolint:fatcontext // it outlives Do on purpose
+		handle = k.producerFor(s)
+		return end(cancel)
+	})
+	return late, handle
+}
+
+func TestRetryMayUseTheContextOrTheProducerOfAFailedDo(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
-		late := k.failedRequest(k.Ctx(), p)
+		debit := k.newRecord("debit")
+		var kept *producer.Producer
+		require.ErrorIs(t, p.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
+			kept = k.producerFor(s)
+			require.NoError(t, kept.ProduceSync(ctx, debit).FirstErr())
+			return errDeclined
+		}), errDeclined)
+		ofAnotherFailure := k.failedRequest(k.Ctx(), p)
+
 		require.NoError(t, p.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
-			k.produceTo(late, s, "late, and first")
-			k.produceTo(ctx, s, "a")
-			k.produceTo(late, s, "late")
-			require.ErrorIs(t, k.producing("late, with a result")(late, s), txnsession.ErrState)
-			require.ErrorIs(t, k.sendOffsets(late, s), txnsession.ErrState)
-			require.ErrorIs(t, s.Commit(late), txnsession.ErrState)
-			require.ErrorIs(t, s.Abort(late), txnsession.ErrState)
-			require.ErrorIs(t, preparing(s)(late), txnsession.ErrState)
-			k.produceTo(t.Context(), s, "b") // a context from no Do is accepted
+			out := k.producerFor(s)
+			require.Same(t, out, k.producerFor(s))
+			out.Produce(debit.Context, debit, nil)
+			kept.Produce(ctx, k.newRecord("credit"), nil)
+			kept.Produce(ofAnotherFailure, k.newRecord("audit"), nil)
 			return nil
 		}))
+		require.Equal(t, []string{"debit", "credit", "audit"}, k.committed())
+	})
+}
 
-		s := k.acquire(p)
-		require.NoError(t, s.Begin(k.Ctx()))
-		k.produceTo(late, s, "late, after Acquire")
-		require.NoError(t, s.Commit(k.Ctx()))
+func TestContextAndProducerOfACommittedDoStayUsable(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		canceled, handle := k.leftBehind(p, func(func()) error { return nil })
+		followUp := context.WithoutCancel(canceled)
+		require.NoError(t, p.Do(k.Ctx(), func(_ context.Context, s *txnsession.Session) error {
+			handle.Produce(followUp, k.newRecord("receipt"), nil)
+			return k.sendOffsets(followUp, s)
+		}))
+		require.Equal(t, []string{"receipt"}, k.committed())
+	})
+}
 
-		require.Equal(t, []string{"a", "b"}, k.committed())
-		require.Len(t, log.Lines("ERROR a record without a promise was dropped: its context is from a Pool.Do that has returned"), 1)
+func TestSessionAcceptsAFailedContextOnlyDuringTheLoanThatWasGivenIt(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		first := k.failedRequest(k.Ctx(), p)
+		derived := k.failedRequest(first, p)
+		unrelated := k.failedRequest(k.Ctx(), p)
+		var released *txnsession.Session
+		require.NoError(t, p.Do(derived, func(_ context.Context, s *txnsession.Session) error {
+			released = s
+			require.NoError(t, k.sendOffsets(derived, s))
+			require.NoError(t, k.sendOffsets(first, s))
+			require.ErrorIs(t, k.sendOffsets(unrelated, s), txnsession.ErrState)
+			return nil
+		}))
+		require.ErrorIs(t, released.Begin(derived), txnsession.ErrState)
 	})
 }
 
@@ -94,6 +184,7 @@ func TestContextOfEndedDoMayBorrowAgain(t *testing.T) {
 			return err
 		}))
 
+		late = k.failedRequest(k.Ctx(), p)
 		s, err := p.Acquire(late)
 		require.NoError(t, err)
 		require.NoError(t, s.Begin(late))

@@ -5,48 +5,61 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
+const noSkip = ""
+
 // TestSkippedPollsAreLogged runs scripts against a partition, two records per poll. "poll" polls, and "send 1" or
-// "rewind 1" names a poll by its number from 0. Transactions alternate between the two sessions of a pool.
+// "rewind 1" names a poll by its number from 0. Each script runs on a plain session, and on the two sessions of a pool.
 //
 //nolint:dupword // a script may poll twice
 func TestSkippedPollsAreLogged(t *testing.T) {
-	const none = ""
 	for script, skipped := range map[string]string{
 		"poll, send 0, abort, poll, send 1, commit":                           "first_offset=0 last_offset=1",
-		"poll, send 0, commit, poll, abort, poll, send 2, commit":             "first_offset=2 last_offset=3",
 		"poll, poll, send 0, abort, send 1, commit":                           "first_offset=0 last_offset=1",
 		"poll, poll, send 0, send 1, abort, rewind 1, poll, send 2, commit":   "first_offset=0 last_offset=1",
-		"poll, abort, poll, abort, send 1, commit":                            "first_offset=0 last_offset=1",
-		"poll, write, interrupt, poll, begin, send 1":                         "first_offset=0 last_offset=1",
-		"poll, write, release, poll, acquire, send 1":                         "first_offset=0 last_offset=1",
-		"poll, send 0, commit, poll, send 1, commit":                          none,
-		"poll, send 0, abort, rewind 0, poll, send 1, commit, poll, send 2":   none,
-		"poll, abort, rewind 0, poll, send 1, commit, poll, send 2":           none,
-		"poll, send 0, abort, seek, poll, send 1, commit, poll, send 2":       none,
-		"poll, send 0, abort, send 0, commit, poll, send 1":                   none, // retried from memory
-		"poll, poll, send 1, abort, send 1, commit, poll, send 2":             none,
-		"poll, send 0, abort, poll, send 0, send 1, commit":                   none,
-		"poll, poll, poll, send 2, commit":                                    none, // some polls have no output
-		"abort, poll, poll, send 1, commit":                                   none,
-		"poll, poll, send 0, commit, abort, rewind 1, poll, send 2, commit":   none,
-		"poll, poll, send 1, abort, rewind 1, rewind 0, poll, send 2, commit": none,
+		"poll, send 0, commit, poll, send 1, commit":                          noSkip,
+		"poll, send 0, abort, rewind 0, poll, send 1, commit, poll, send 2":   noSkip,
+		"poll, abort, rewind 0, poll, send 1, commit, poll, send 2":           noSkip,
+		"poll, send 0, abort, seek, poll, send 1, commit, poll, send 2":       noSkip,
+		"poll, send 0, abort, send 0, commit, poll, send 1":                   noSkip, // retried from memory
+		"poll, poll, send 1, abort, send 1, commit, poll, send 2":             noSkip,
+		"poll, send 0, abort, poll, send 0, send 1, commit":                   noSkip,
+		"poll, poll, poll, send 2, commit":                                    noSkip, // some polls have no output
+		"abort, poll, poll, send 1, commit":                                   noSkip,
+		"poll, poll, send 0, commit, abort, rewind 1, poll, send 2, commit":   noSkip,
+		"poll, poll, send 1, abort, rewind 1, rewind 0, poll, send 2, commit": noSkip,
 	} {
-		t.Run(script, func(t *testing.T) {
+		testPollScript(t, script, skipped, skipped)
+	}
+}
+
+// In a pool, a transaction that is aborted before it has sent offsets may be that of an unrelated request.
+func TestAbortBeforeSendOffsetsSkipsAPollOnlyOutsideAPool(t *testing.T) {
+	for script, skipped := range map[string]string{
+		"poll, send 0, commit, poll, abort, poll, send 2, commit": "first_offset=2 last_offset=3",
+		"poll, abort, poll, abort, send 1, commit":                "first_offset=0 last_offset=1",
+		"poll, write, interrupt, poll, begin, send 1":             "first_offset=0 last_offset=1",
+	} {
+		testPollScript(t, script, skipped, noSkip)
+	}
+}
+
+// testPollScript requires that a script logs these skipped offsets, on a plain session and on a pool.
+func testPollScript(t *testing.T, script, onSession, onPool string) {
+	t.Helper()
+	for name, skipped := range map[string]string{"session": onSession, "pool": onPool} {
+		t.Run(name+"/"+script, func(t *testing.T) {
 			onTV2(t, func(t *testing.T, k *kit) {
 				log := k.withLog()
-				k.runPollScript(script)
+				k.runPollScript(script, name == "pool")
 				lines := log.Lines("call Polled.Rewind")
-				if skipped == none {
+				if skipped == noSkip {
 					require.Empty(t, lines)
 					return
 				}
@@ -57,18 +70,20 @@ func TestSkippedPollsAreLogged(t *testing.T) {
 	}
 }
 
-func (k *kit) runPollScript(script string) {
+func (k *kit) runPollScript(script string, usesPool bool) {
 	for range 10 {
 		k.produceOutside(k.Topic, 0, "order")
 	}
 	consumer, pool := k.member(), k.pool(2)
-	s := k.acquire(pool)
-	require.NoError(k, s.Begin(k.Ctx()))
+	s := k.ready("plain")
 	beginNext := func() {
-		pool.Release(s)
-		s = k.acquire(pool)
+		if usesPool {
+			pool.Release(s)
+			s = k.acquire(pool)
+		}
 		require.NoError(k, s.Begin(k.Ctx()))
 	}
+	beginNext()
 	var polls []txnsession.Polled
 	for step := range strings.SplitSeq(script, ", ") {
 		var verb string
@@ -96,12 +111,6 @@ func (k *kit) runPollScript(script string) {
 		case "interrupt":
 			require.Error(k, s.Abort(k.Within(0)))
 		case "begin":
-			require.NoError(k, s.Begin(k.Ctx()))
-		case "release":
-			k.Net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.Delay, Delay: 3 * time.Second, Times: 1})
-			pool.Release(s)
-		case "acquire":
-			s = k.acquire(pool)
 			require.NoError(k, s.Begin(k.Ctx()))
 		default:
 			k.Fatalf("unknown step %q", step)

@@ -27,8 +27,8 @@ func (sl slot) release() { <-sl }
 func (s *Session) takeSlot(ctx context.Context, c statemachine.Call, op string) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.isFromEndedDo(ctx) {
-		return s.endedDoErrorLocked(op)
+	if s.isFromFailedDo(ctx) {
+		return s.failedDoErrorLocked(op)
 	}
 	if !s.mayTakeLocked(c) {
 		return s.stateErrorLocked(op)

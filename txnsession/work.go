@@ -29,8 +29,8 @@ type work struct {
 func (s *Session) enter(ctx context.Context, op string, call statemachine.Call, repeats func(*transaction) bool) (*transaction, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.isFromEndedDo(ctx) {
-		return nil, s.endedDoErrorLocked(op)
+	if s.isFromFailedDo(ctx) {
+		return nil, s.failedDoErrorLocked(op)
 	}
 	t := s.txn
 	passesGate := func() bool { return t.acceptsLocked(ctx) || t.stage < stageSealed && repeats(t) }

@@ -1,0 +1,54 @@
+package writer
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// Request is one call of Pool.Do. txnsession/poolrequest.go explains which of its records are rejected.
+type Request interface {
+	// IsLate reports whether the request has failed, and ctx comes from it. It is called under Writer.mu.
+	IsLate(ctx context.Context) bool
+}
+
+// Handle is a source as one request uses it.
+type Handle struct {
+	*Source
+
+	Request Request // nil outside Pool.Do
+}
+
+// Produce is [Source.Produce], but rejects the request's late records.
+func (h Handle) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, error), block bool) {
+	if ctx == nil {
+		ctx = context.Background()
+	}
+	h.produce(&produceCall{ctx: ctx, request: h.Request, promise: promise, blocks: block}, r)
+}
+
+// ProduceSync is [Source.ProduceSync], but rejects the request's late records.
+func (h Handle) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.ProduceResults {
+	return h.produceSync(ctx, h.Request, rs)
+}
+
+var errRequestEnded error = &rewordedError{"the producer and the context are from a Pool.Do that has failed", txnsession.ErrState}
+
+// joinUnlessLate is join, but rejects a late record of a failed request, because the open transaction is then another
+// request's. The transaction is nil after an error.
+//
+// The check follows the join. In the other order, the session could be lent again between the two.
+func (w *Writer) joinUnlessLate(call *produceCall) (*transaction, error) {
+	tx, err := w.join(call.ctx)
+	isLate := call.request != nil && call.request.IsLate(call.ctx)
+	if !isLate {
+		return tx, err
+	}
+	if tx != nil {
+		tx.unfinished--
+		w.wakePromiseWaiters()
+	}
+	return nil, errRequestEnded
+}
