@@ -117,7 +117,7 @@ func (k *kit) attempt(p *producer.Producer, r *kgo.Record, number int) error {
 	return err
 }
 
-func TestSuppliedContextCountsForOneCall(t *testing.T) {
+func TestContextOfAnEarlierAttemptDoesNotCancelARetry(t *testing.T) {
 	for name, opts := range map[string][]kgo.Opt{"plain": nil, "with a hook": {kgo.WithHooks(deriveContext{})}} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, k *kit) {
@@ -126,7 +126,7 @@ func TestSuppliedContextCountsForOneCall(t *testing.T) {
 				r := k.rec(0, "order")
 				for number := range 3 {
 					require.NoError(t, k.attempt(p, r, number))
-					require.Equal(t, number, r.Context.Value(attemptKey{}))
+					require.Equal(t, 0, r.Context.Value(attemptKey{}))
 				}
 			})
 		})
@@ -136,18 +136,58 @@ func TestSuppliedContextCountsForOneCall(t *testing.T) {
 func TestCallersOwnRecordContextIsKept(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		_, p := k.start(kgo.ManualFlushing())
-		own, cancel := context.WithCancel(t.Context())
 		r := k.rec(0, "order")
-		r.Context = own
 		require.NoError(t, k.attempt(p, r, 1))
+		own := t.Context()
+		r.Context = own
+		require.NoError(t, k.attempt(p, r, 2))
 		require.Same(t, own, r.Context)
-		cancel()
-		require.ErrorIs(t, k.attempt(p, r, 2), context.Canceled)
+	})
+}
 
-		first, second := k.rec(0, "first"), k.rec(0, "second")
-		require.NoError(t, k.attempt(p, first, 3))
-		second.Context = first.Context
-		require.ErrorIs(t, k.attempt(p, second, 4), context.Canceled)
-		require.Equal(t, 3, second.Context.Value(attemptKey{}))
+func TestRecordContextCancelsOnlyIfItIsLiveAtTheCall(t *testing.T) {
+	for name, tc := range map[string]struct {
+		lookup   time.Duration // how long the record waits for its topic
+		lifetime time.Duration // of its Context
+		want     error
+	}{
+		"live, in a batch":        {time.Millisecond, time.Second, context.DeadlineExceeded},
+		"live, awaiting metadata": {4 * time.Second, time.Second, context.DeadlineExceeded},
+		"done, in a batch":        {time.Millisecond, 0, nil},
+		"done, awaiting metadata": {4 * time.Second, 0, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, k *kit) {
+				s, p := k.start(kgo.ManualFlushing())
+				slow := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Metadata), Node: faultnet.Any, Action: faultnet.Delay, Delay: tc.lookup, Times: 1})
+				require.NoError(t, s.Begin(k.Ctx()))
+				r := k.rec(0, "order")
+				r.Context = k.Within(tc.lifetime)
+				p.Produce(k.Ctx(), r, nil)
+				pass(3 * time.Second)
+				require.ErrorIs(t, s.Err(), tc.want)
+				require.ErrorIs(t, s.Commit(k.Ctx()), tc.want)
+				require.Equal(t, 1, slow.Hits())
+			})
+		})
+	}
+}
+
+func TestPartitionerSeesEveryFieldOfARecordThatHasWaited(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		var seen kgo.Record
+		_, p := k.start(kgo.RecordPartitioner(kgo.BasicConsistentPartitioner(func(string) func(*kgo.Record, int) int {
+			return func(r *kgo.Record, _ int) int {
+				seen = *r
+				return 0
+			}
+		})))
+		consumed := kgo.Record{
+			Topic: k.Topic, Partition: 2, Offset: 7, LeaderEpoch: 3, ProducerID: 11, ProducerEpoch: 5,
+			Key: []byte("key"), Value: []byte("value"), Headers: []kgo.RecordHeader{{Key: "h", Value: []byte("v")}},
+			Timestamp: time.Now().Truncate(time.Millisecond), Context: t.Context(),
+		}
+		k.write(p, new(consumed)) // the first record waits for the topic's metadata
+		require.Equal(t, consumed, seen)
 	})
 }
