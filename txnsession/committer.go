@@ -145,7 +145,7 @@ func (c *Committer) Commit(ctx context.Context, txns []PreparedTxn) CommitResult
 	ids := make([]string, 0, len(txns))
 	topics := make(map[string]bool) // the uncached topics of witnesses, which isPreparedOpen needs
 	for _, p := range txns {
-		if p.Empty || p.TransactionalID == "" {
+		if p.isEmpty() || p.TransactionalID == "" {
 			continue
 		}
 		ids = append(ids, p.TransactionalID)

@@ -54,7 +54,7 @@ func TestInvalidIDsAndClients(t *testing.T) {
 		require.ErrorIs(t, err, txnsession.ErrEmptyID)
 		_, err = txnsession.New(k.nc, strings.Repeat("x", 16383))
 		require.Error(t, err)
-		_, err = txnsession.Resume(k.nc, "id", -1, 0)
+		_, err = txnsession.Resume(k.nc, "id", -2, 0)
 		require.Error(t, err)
 		for _, nc := range []*netclient.Client{nil, new(netclient.Client)} {
 			_, err := txnsession.New(nc, "id")

@@ -70,7 +70,7 @@ func (p *Pool) needsRenewal(ctx context.Context, id *poolID, s *Session) bool {
 	if err != nil {
 		return errors.Is(err, kerr.TransactionalIDNotFound)
 	}
-	held := identity{ID: s.ProducerID(), Epoch: s.ProducerEpoch()}
+	held := s.heldIdentity()
 	return overdue || st.Identity() != held
 }
 
@@ -156,7 +156,7 @@ func (s *Session) ownerIfIdle(ctx context.Context) owner {
 	defer stop()
 	ctx, cancel := context.WithTimeout(ctx, watchLimit)
 	defer cancel()
-	held := identity{ID: s.ProducerID(), Epoch: s.ProducerEpoch()}
+	held := s.heldIdentity()
 	if st, err := s.describe(ctx); err != nil || held == st.Identity() {
 		return ownerUnclear
 	}

@@ -95,7 +95,7 @@ func TestParsePreparedTxnRejects(t *testing.T) {
 		require.Error(t, p.UnmarshalText([]byte(s)))
 		require.Zero(t, p, "an error leaves the value alone")
 	}
-	for _, s := range []string{"1", ":", "1:", ":1", "-1:0", "1:-1", "1:99999", "x:y"} {
+	for _, s := range []string{"1", ":", "1:", ":1", "-2:0", "-1:-1", "1:-1", "1:99999", "x:y"} {
 		_, err := txnsession.ParsePreparedState("id", s)
 		var e *txnsession.Error
 		require.ErrorAs(t, err, &e, s)

@@ -112,6 +112,16 @@ func TestRowsOfIDAndEpochEndTransactions(t *testing.T) {
 	})
 }
 
+func TestRowOfAnEmptyTransactionEndsNoOther(t *testing.T) {
+	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
+		next := k.writer("idle").prepare("next")
+		rows := fmt.Sprintf("prepared,-1,0\n%s,-1,%d\n", next.TransactionalID, next.ProducerEpoch) // the first is no header
+		require.Equal(t, []endResult{resultCommitted, resultCommitted}, k.results(exitOK, rows, "commit"))
+		require.Equal(t, []endResult{resultAborted, resultAborted}, k.results(exitOK, rows, "abort", "--yes"))
+		require.Equal(t, stateOngoing, k.describe(next.TransactionalID).State)
+	})
+}
+
 func TestAbortPromptsAndSparesOtherIDs(t *testing.T) {
 	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
 		one, other := k.writer("a-1").open("one"), k.writer("b").open("other")

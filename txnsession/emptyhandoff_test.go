@@ -1,0 +1,150 @@
+package txnsession_test
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// prepareEmpty prepares an empty transaction, and ends it with end. It returns the bare identity.
+func (k *kit) prepareEmpty(s *txnsession.Session, end func(context.Context) error) txnsession.PreparedTxn {
+	k.Helper()
+	require.NoError(k, s.Begin(k.Ctx()))
+	_, err := s.Prepare(k.Ctx())
+	require.NoError(k, err)
+	saved := bare(s)
+	require.NoError(k, end(k.Ctx()))
+	return saved
+}
+
+func TestIdentityOfEmptyPreparedTransactionNamesNoLaterOne(t *testing.T) {
+	for _, commits := range []bool{true, false} {
+		embedded(t, func(t *testing.T, k *kit) {
+			s := k.ready("id")
+			k.commitNext(s, "debit 1")
+			end := s.Abort
+			if commits {
+				end = s.Commit
+			}
+			saved := k.prepareEmpty(s, end)
+			require.NoError(t, s.Begin(k.Ctx()))
+			require.NoError(t, k.writer(s).write(0, "debit 2"))
+			require.NoError(t, k.resume(saved).Commit(k.Ctx()))
+
+			_, err := s.Prepare(k.Ctx())
+			require.NoError(t, err)
+			verdict, err := s.Complete(k.Ctx(), saved)
+			require.NoError(t, err)
+			require.Equal(t, txnsession.Aborted, verdict)
+			require.Equal(t, []string{"debit 1"}, k.committed())
+		})
+	}
+}
+
+func TestIdleCheckpointsKeepTheLastOutcome(t *testing.T) {
+	t.Parallel()
+	each(t, func(t *testing.T, k *kit) {
+		s, whole := k.prepared("id", "order")
+		if whole.TransactionVersion < 2 {
+			t.Skip("before TV2, an identity alone cannot be resumed")
+		}
+		checkpoints := []txnsession.PreparedTxn{bare(s)}
+		require.NoError(t, s.Commit(k.Ctx()))
+		initializations := k.Requests(kmsg.InitProducerID)
+		for range 3 {
+			checkpoints = append(checkpoints, k.prepareEmpty(s, s.Commit))
+		}
+		for _, saved := range checkpoints {
+			require.NoError(t, k.resume(saved).Commit(k.Ctx()))
+		}
+		k.commitNext(s, "next")
+		require.Equal(t, initializations, k.Requests(kmsg.InitProducerID))
+	})
+}
+
+func TestEveryFormOfAnEmptyHandOffCompletes(t *testing.T) {
+	embedded(t, func(t *testing.T, k *kit) {
+		s := k.ready("id")
+		k.commitNext(s, "first")
+		ends := k.Requests(kmsg.EndTxn)
+		require.NoError(t, s.Begin(k.Ctx()))
+		held := bare(s)
+		whole, err := s.Prepare(k.Ctx())
+		require.NoError(t, err)
+		require.EqualValues(t, -1, whole.ProducerID)
+		require.EqualValues(t, -1, s.ProducerID())
+		require.Equal(t, held.ProducerEpoch, whole.ProducerEpoch)
+
+		state, err := txnsession.ParsePreparedState("id", whole.PreparedState())
+		require.NoError(t, err)
+		require.True(t, state.Empty)
+		text, err := txnsession.ParsePreparedTxn(bare(s).String())
+		require.NoError(t, err)
+		released := whole // earlier releases have stored the real producer ID
+		released.ProducerID = held.ProducerID
+		forms := []txnsession.PreparedTxn{whole, bare(s), state, text, released}
+
+		for _, stored := range append(forms, held) {
+			sessions := []*txnsession.Session{s}
+			for _, from := range forms {
+				sessions = append(sessions, k.resume(from))
+			}
+			for _, session := range sessions {
+				verdict, err := session.Complete(k.Ctx(), stored)
+				require.NoError(t, err)
+				require.Equal(t, txnsession.Committed, verdict, stored)
+			}
+			require.Equal(t, held, bare(s))
+			require.NoError(t, s.Begin(k.Ctx()))
+			_, err = s.Prepare(k.Ctx())
+			require.NoError(t, err)
+		}
+		require.Equal(t, ends, k.Requests(kmsg.EndTxn))
+	})
+}
+
+func TestMissingProducerIDAloneIsNoEmptyHandOff(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		_, damaged := k.prepared("id", "order")
+		damaged.ProducerID = -1
+		for _, p := range []txnsession.PreparedTxn{damaged, bare(k.session("uninitialized"))} {
+			_, err := txnsession.ResumePrepared(k.nc, p)
+			require.ErrorContains(t, err, "cannot belong to a transaction")
+		}
+	})
+}
+
+func TestIdleWriterLeavesTheIDToASuccessor(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		s := k.ready("id")
+		k.prepareEmpty(s, s.Commit)
+		successor := k.takeOver("id")
+		require.NoError(t, successor.Begin(k.Ctx()))
+		require.NoError(t, k.writer(successor).write(0, "successor"))
+
+		require.NoError(t, s.Begin(k.Ctx()))
+		k.produceTo(k.Ctx(), s, "zombie")
+		require.True(t, txnsession.IsFenced(s.Commit(k.Ctx())))
+		require.NoError(t, successor.Commit(k.Ctx()))
+		require.Equal(t, []string{"successor"}, k.committed())
+	})
+}
+
+func TestWriterContinuesAfterAnotherProcessHasAbortedItsEmptyHandOff(t *testing.T) {
+	for _, hasCommitted := range []bool{false, true} {
+		onTV2(t, func(t *testing.T, k *kit) {
+			s := k.ready("id")
+			if hasCommitted {
+				k.commitNext(s, "first")
+			}
+			saved := k.prepareEmpty(s, s.Abort)
+			require.NoError(t, k.resume(saved).Abort(k.Ctx()))
+			k.commitNext(s, "next")
+			require.Contains(t, k.committed(), "next")
+		})
+	}
+}
