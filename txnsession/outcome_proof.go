@@ -112,6 +112,8 @@ type outcomeProof struct {
 	isListed bool
 	states   []transport.ProducerState
 	listErr  error
+
+	use epochUse // what prove has found
 }
 
 func (s *Session) newOutcomeProof(v view, st txnState, reported Verdict) *outcomeProof {
@@ -148,6 +150,7 @@ func (o *outcomeProof) prove(ctx context.Context) error {
 	if ctx.Err() != nil {
 		use = epochUnclear
 	}
+	o.use = use
 	switch use {
 	case epochBumped:
 		return nil
