@@ -1,11 +1,13 @@
 package txnsession_test
 
 import (
+	"context"
 	"fmt"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
@@ -139,4 +141,29 @@ func TestSendOffsetsWarnsOnlyIfADelayedRequestCouldReplaceThem(t *testing.T) {
 		require.False(t, warnsOf(2, "other"))
 		require.True(t, warnsOf(2, "g"))
 	})
+}
+
+func TestOffsetsThatGotAResponseCannotArriveLate(t *testing.T) {
+	for _, release := range []string{"2.8", "3.6", "3.9"} {
+		for _, key := range []kmsg.Key{kmsg.AddOffsetsToTxn, kmsg.TxnOffsetCommit} {
+			t.Run(release+"/"+key.Name(), func(t *testing.T) {
+				onTV0(t, func(t *testing.T, k *kit) {
+					log := k.asRelease(release)
+					s := k.ready("id")
+					for _, end := range []func(context.Context) error{s.Commit, s.Abort} {
+						require.NoError(t, s.Begin(k.Ctx()))
+						moved := k.inject(key, faultnet.Answer, 1, kerr.NotCoordinator.Code)
+						for offset := range int64(2) {
+							offsets := map[string]map[int32]kgo.EpochOffset{k.Topic: {0: {Epoch: -1, Offset: offset}}}
+							require.NoError(t, s.SendOffsets(k.Ctx(), offsets, txnsession.Unfenced("g")))
+						}
+						require.Equal(t, 1, moved.Hits())
+						require.NoError(t, end(k.Ctx()))
+					}
+					require.Empty(t, log.Lines(""))
+					require.Equal(t, 1, k.Requests(kmsg.InitProducerID))
+				})
+			})
+		}
+	}
 }

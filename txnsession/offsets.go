@@ -309,7 +309,7 @@ func (o *offsetsSender) commitOffsets(ctx context.Context) transport.Result {
 	}
 	c.New = func() kmsg.Request { return o.newCommitRequest(ids) }
 	res := o.s.lane.Do(ctx, c)
-	o.t.recordOffsetsSent(&o.call, res.NoResponse)
+	o.t.recordOffsetsSent(&o.call, res.MayArrive)
 	if stopped != nil {
 		return failedCheck(ctx, res, stopped)
 	}

@@ -108,15 +108,16 @@ func (t *transaction) recordRegistered(res transport.Result) {
 	t.registrar = res.Node
 }
 
-// recordWorkInDoubt records a request that may still arrive: before TV2
-// a late copy would become part of the next transaction.
+// recordWorkInDoubt records a request that adds work, if it may have been applied without a confirmation. If it got
+// no response at all, it may also still arrive, and before TV2 would then become part of the next transaction.
 func (t *transaction) recordWorkInDoubt(res transport.Result) {
 	t.s.mu.Lock()
 	defer t.s.mu.Unlock()
 	if !res.NoResponse {
 		return
 	}
-	t.setWorkInDoubtLocked()
+	t.setMayHaveOpenedLocked()
+	t.workInDoubt = t.workInDoubt || res.MayArrive
 	if !t.registered && res.LostAt.After(t.opening.By) {
 		t.opening.By = res.LostAt
 	}
@@ -125,6 +126,12 @@ func (t *transaction) recordWorkInDoubt(res transport.Result) {
 // setWorkInDoubtLocked records that a request that adds work to t got no response. s.mu is held.
 func (t *transaction) setWorkInDoubtLocked() {
 	t.workInDoubt = true
+	t.setMayHaveOpenedLocked()
+}
+
+// setMayHaveOpenedLocked records that an unconfirmed request may have opened a transaction with t's identity.
+// s.mu is held.
+func (t *transaction) setMayHaveOpenedLocked() {
 	if !t.tv2() {
 		t.s.tenure.lostWorkOf = t.ident
 	}

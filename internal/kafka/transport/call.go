@@ -123,6 +123,9 @@ type Result struct {
 	NoResponse bool
 	// LostAt is when the last such attempt was given up.
 	LostAt time.Time
+	// MayArrive is true if an attempt that may have been sent got no response at all, so that
+	// the network may still deliver it. It implies NoResponse.
+	MayArrive bool
 	// Attempts counts the requests handed to a connection.
 	Attempts int
 }

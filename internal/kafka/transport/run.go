@@ -94,6 +94,12 @@ func (r *run) noteMaybeApplied() {
 	r.res.LostAt = time.Now()
 }
 
+// noteMayArrive records an attempt without a response, which the broker may have applied or may yet receive.
+func (r *run) noteMayArrive() {
+	r.noteMaybeApplied()
+	r.res.MayArrive = true
+}
+
 // canceled sets the result of a call whose context is done. It returns false, for attempt to return.
 func (r *run) canceled(ctx context.Context, last error) bool {
 	if e, ok := errors.AsType[*contextError](last); ok { // a lookup canceled by ctx
@@ -157,7 +163,7 @@ func (r *run) once(ctx context.Context) *failure {
 	if errors.Is(err, errDetached) {
 		// kgo still has the request, and may write it later.
 		r.res.Sent = true
-		r.noteMaybeApplied()
+		r.noteMayArrive()
 		return &failure{class: ClassRetriable, err: ctx.Err(), sent: true}
 	}
 	if req.Written() {
@@ -371,7 +377,7 @@ func (r *run) lookupFailure(ctx context.Context, err error) *failure {
 func (r *run) networkFailure(ctx context.Context, req wire.Tracked, err error) *failure {
 	f := &failure{class: ClassRetriable, err: err, sent: req.Written()}
 	if f.sent {
-		r.noteMaybeApplied()
+		r.noteMayArrive()
 	}
 	switch {
 	case ctx.Err() != nil:

@@ -57,7 +57,7 @@ type sending struct {
 	left     []Ack            // not yet accepted
 	until    time.Time        // deadline for finding new leaders
 	renewals int              // how often STALE_MEMBER_EPOCH has made it look for a newer member epoch
-	all      transport.Result // Sent and NoResponse accumulate over all rounds
+	all      transport.Result // Sent, NoResponse and MayArrive accumulate over all rounds
 }
 
 // round sends one request to each leader. moved and stale are the errors of the
@@ -77,6 +77,7 @@ func (s *sending) round(ctx context.Context, byLeader map[int32][]Ack) (moved, s
 	s.left = nil
 	for i, res := range results {
 		s.all.NoResponse = s.all.NoResponse || res.NoResponse
+		s.all.MayArrive = s.all.MayArrive || res.MayArrive
 		s.all.Sent = s.all.Sent || res.Sent
 		switch {
 		case res.Err == nil:
