@@ -197,7 +197,13 @@ func resultText(f endFacts, c conclusion) string {
 			returns = strings.TrimSuffix("error: already committed, "+returns, ", ")
 		}
 	}
-	state := map[next]string{proceed: "ready", mustAbort: "abortable error: call Abort", failSession: "fatal error: create a new session", unresolved: "unresolved: retry the call"}[c.next]
+	state := map[next]string{proceed: "ready", mustAbort: "abortable error: call Abort", failSession: "fatal error: [see whether to continue](../errors.md#after-a-fatal-error)", unresolved: "unresolved: retry the call"}[c.next]
+	if c.next == unresolved && f.resumed && f.commit {
+		state += ", unless the error is `ErrOutcomeLost`"
+	}
+	if c.next == failSession && c.fenced {
+		state = "fenced: stop"
+	}
 	if c.next == proceed && f.resumed {
 		state = "closed"
 	}

@@ -154,9 +154,10 @@ func (s *Session) sealLocked(op string, t *transaction) (drain, error) {
 // interruptedLocked returns an error if a call that adds work to t was interrupted and
 // has not been retried, which blocks a commit. s.mu is held.
 func (t *transaction) interruptedLocked() error {
+	offsets := t.interruptedOffsetsLocked()
 	switch {
-	case len(t.interruptedOffsetsLocked()) > 0:
-		return errOffsetsInterrupted
+	case len(offsets) > 0:
+		return offsets[0].commitError()
 	case len(t.interruptedAcks) > 0:
 		return errAcksInterrupted
 	}

@@ -31,6 +31,16 @@ type offsetsCall struct {
 	offsets  map[string]map[int32]kgo.EpochOffset
 	group    string
 	metadata map[partition]string // committed along with the offsets; only a loop has any
+
+	consumerErr error // why the consumer is unsuitable, so that repeating the call cannot help; nil if it is not
+}
+
+// commitError returns the error for a Commit while c has not succeeded.
+func (c *offsetsCall) commitError() error {
+	if c.consumerErr == nil {
+		return errOffsetsInterrupted
+	}
+	return &messageError{"SendOffsets has rejected the consumer, so call Abort: " + c.consumerErr.Error(), []error{ErrState, c.consumerErr}}
 }
 
 // covers reports whether c has the offset of o, or a later one, for every partition of o.
@@ -120,7 +130,7 @@ func (s *Session) SendOffsets(ctx context.Context, offsets map[string]map[int32]
 // enterAndSendOffsets is SendOffsets with optional metadata. It passes the closed gate if it retries an interrupted call.
 func (s *Session) enterAndSendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.EpochOffset, metadata map[partition]string, group GroupMetadata) error {
 	t, err := s.enter(ctx, opOffsets, statemachine.CallSendOffsets, func(t *transaction) bool {
-		return slices.ContainsFunc(t.interruptedOffsetsLocked(), (&offsetsCall{offsets, group.Group, metadata}).covers)
+		return slices.ContainsFunc(t.interruptedOffsetsLocked(), (&offsetsCall{offsets: offsets, group: group.Group}).covers)
 	})
 	if err != nil {
 		return err
@@ -133,7 +143,7 @@ const opOffsets = "send offsets"
 
 // sendOffsets adds offsets to t; the caller is counted in t.calls.
 func (s *Session) sendOffsets(ctx context.Context, t *transaction, offsets map[string]map[int32]kgo.EpochOffset, metadata map[partition]string, group GroupMetadata) error {
-	sender := &offsetsSender{s: s, t: t, call: offsetsCall{offsets, group.Group, metadata}, group: group}
+	sender := &offsetsSender{s: s, t: t, call: offsetsCall{offsets: offsets, group: group.Group, metadata: metadata}, group: group}
 	call := &sender.call
 	s.mu.Lock()
 	switch err := group.valid(); {
@@ -202,6 +212,9 @@ type offsetsSender struct {
 // that request's API key, by which the error is then classified.
 func (o *offsetsSender) send(ctx context.Context, w *work) transport.Result {
 	if err := o.s.checkConsumer(ctx, o.group.consumer); err != nil {
+		if errors.Is(err, ErrAutoCommit) || errors.Is(err, ErrOtherCluster) {
+			o.call.consumerErr = err
+		}
 		// NeverSent and IsAbortable stay false for a misconfigured consumer, or a
 		// retry loop would run forever.
 		return transport.Result{Err: err, Sent: ctx.Err() == nil}

@@ -52,7 +52,10 @@ func TestSendOffsetsOfAWrongConsumer(t *testing.T) {
 			err := s.SendOffsets(k.Ctx(), polled.Offsets, polled.Group)
 			require.ErrorIs(t, err, c.want)
 			require.False(t, txnsession.IsAbortable(err) || txnsession.NeverSent(err) || txnsession.IsOutcomeUnknown(err), "%v", err)
-			require.ErrorIs(t, s.Commit(k.Ctx()), txnsession.ErrState, "a commit would leave the offsets out")
+			err = s.Commit(k.Ctx())
+			require.ErrorIs(t, err, txnsession.ErrState, "a commit would leave the offsets out")
+			require.ErrorContains(t, err, c.want.Error())
+			require.NotContains(t, err.Error(), "interrupted")
 			require.NoError(t, s.Abort(k.Ctx()))
 		}
 		require.Zero(t, k.Requests(kmsg.TxnOffsetCommit))

@@ -26,7 +26,7 @@ const (
 	StateCommitting                  // a commit was sent and is not resolved
 	StateAborting                    // an abort was sent and is not resolved
 	StateAbortableError              // the transaction can only be aborted
-	StateFatalError                  // a new session is needed
+	StateFatalError                  // the session is unusable; see IsFatal before you create another
 	StateClosed                      // Close was called, or a resumed session's transaction has ended
 )
 

@@ -16,7 +16,7 @@ const (
 	Ended                     // the transaction has ended, or there was nothing to end
 	Fail                      // part of the work failed: the transaction can only be aborted
 	Rejected                  // the coordinator definitely did not commit
-	Kill                      // fenced, or another error that requires a new session
+	Kill                      // fenced, or another error that makes the session unusable
 	Close                     // the session was closed
 	numEvents
 )

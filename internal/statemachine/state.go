@@ -13,7 +13,7 @@ const (
 	Committing                  // EndTxn(commit) is awaiting a response
 	Aborting                    // EndTxn(abort) is awaiting a response
 	AbortableError              // the transaction can only be aborted
-	FatalError                  // a new session is needed
+	FatalError                  // the session is unusable
 	Closed                      // terminal
 	numStates
 )

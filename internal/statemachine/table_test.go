@@ -209,7 +209,7 @@ var meaning = map[sm.State]string{
 	sm.Committing:     "EndTxn(commit) was sent and its outcome is not yet known.",
 	sm.Aborting:       "EndTxn(abort) was sent and its outcome is not yet known.",
 	sm.AbortableError: "The transaction cannot be committed. Abort it, then Begin the next one.",
-	sm.FatalError:     "The session is fenced or hit another unrecoverable error. Create a new one.",
+	sm.FatalError:     "The session is fenced or hit another unrecoverable error. Close it. After `IsFenced`, stop: a new session would fence the successor. Otherwise [see whether to create one](../errors.md#after-a-fatal-error).",
 	sm.Closed:         "Close was called, or a resumed session's transaction has ended.",
 }
 
