@@ -1,6 +1,7 @@
 package producer_test
 
 import (
+	"context"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -147,6 +148,36 @@ func TestRecordsOfFailedTransactionAreNotLogged(t *testing.T) {
 		require.True(t, txnsession.IsNotCommitted(s.Commit(k.Ctx())))
 		require.Empty(t, log.Lines(""))
 	})
+}
+
+func TestRecordsOfFencedSessionAreLoggedOnlyOnceItHasReportedTheFence(t *testing.T) {
+	for name, end := range map[string]func(*txnsession.Session, context.Context) error{
+		"commit": (*txnsession.Session).Commit,
+		"abort":  (*txnsession.Session).Abort,
+		"prepare": func(s *txnsession.Session, ctx context.Context) error {
+			_, err := s.Prepare(ctx)
+			return err
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, k *kit) {
+				log := k.logging()
+				s, p := k.start()
+				require.NoError(t, s.Begin(k.Ctx()))
+				require.NoError(t, p.ProduceSync(k.Ctx(), k.rec(0, "first")).FirstErr())
+				require.NoError(t, k.Session(k.client(), s.TransactionalID()).Initialize(k.Ctx()))
+				p.Produce(k.Ctx(), k.rec(0, "fenced"), nil)
+				pass(5 * time.Second)
+				require.Equal(t, txnsession.StateFatalError, s.State())
+
+				p.Produce(k.Ctx(), k.rec(0, "reported"), nil)
+				require.True(t, txnsession.IsFenced(end(s, k.Ctx())))
+				require.Empty(t, log.Lines(""))
+				p.Produce(k.Ctx(), k.rec(0, "dropped"), nil)
+				require.Len(t, log.Lines("create its producers again"), 1)
+			})
+		})
+	}
 }
 
 func TestBlockedPromiseIsLoggedEachMinute(t *testing.T) {

@@ -22,6 +22,14 @@ func (sl slot) tryTake() bool {
 
 func (sl slot) release() { <-sl }
 
+// noteEndCallLocked records that the application is done adding work to the last transaction. It expects no further
+// result for that transaction, so only the log can report a record that is rejected from now on. s.mu is held.
+func (s *Session) noteEndCallLocked() {
+	if s.txn != nil {
+		s.txn.wasEndCalled = true
+	}
+}
+
 // takeSlot acquires the slot for c; the caller defers releaseSlot. It fails immediately if c
 // is not legal, and checks again after waiting, since the state may have changed.
 func (s *Session) takeSlot(ctx context.Context, c statemachine.Call, op string) error {
@@ -30,6 +38,7 @@ func (s *Session) takeSlot(ctx context.Context, c statemachine.Call, op string) 
 	if s.isFromFailedDo(ctx) {
 		return s.failedDoErrorLocked(op)
 	}
+	s.noteEndCallLocked()
 	if !s.mayTakeLocked(c) {
 		return s.stateErrorLocked(op)
 	}
