@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -81,9 +80,6 @@ func build(who string, base, opts []kgo.Opt) (*Client, error) {
 		OnCoordinatorChange: onCoordinatorChange,
 	})
 	if err != nil {
-		if strings.Contains(err.Error(), "hook") {
-			err = fmt.Errorf("%w (use netclient.WithHooks for hooks that implement no kgo hook interface)", err)
-		}
 		return nil, fmt.Errorf("%s: %w", who, err)
 	}
 	warnAboutUnusedHooks(t.Logger(), cfg.hooks)

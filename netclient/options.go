@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -153,6 +154,17 @@ type Proof struct {
 	// and "AddShareAcksToTxn", of which one is enough. The capabilities of
 	// KIP-939 have none.
 	Keys map[string]int16
+}
+
+// explainRejection adds a remedy to an error with which kgo has rejected options.
+func explainRejection(err error) error {
+	switch text := err.Error(); {
+	case strings.Contains(text, "addr"):
+		return fmt.Errorf("%w (give each seed a port, and pass IPv6 seeds as separate arguments)", err)
+	case strings.Contains(text, "hook"):
+		return fmt.Errorf("%w (use netclient.WithHooks for hooks that implement no kgo hook interface)", err)
+	}
+	return err
 }
 
 // placeOf describes where a kgo producer option belongs, for error messages.

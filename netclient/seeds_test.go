@@ -41,6 +41,26 @@ func TestSeedsAsInBootstrapServers(t *testing.T) {
 	}
 }
 
+// wrapped is an option as a configuration layer may pass it.
+type wrapped struct{ kgo.Opt }
+
+func TestWrappedOptionsKeepTheirSeeds(t *testing.T) {
+	t.Parallel()
+	addrs := newCluster(t).ListenAddrs()
+	a, b := addrs[0], addrs[1]
+	login := kgo.SASL(plain.Auth{User: "u", Pass: "p"}.AsMechanism())
+	for name, opts := range map[string][]kgo.Opt{
+		"separate":   {wrapped{kgo.SeedBrokers(a, b)}},
+		"joined":     {wrapped{kgo.SeedBrokers(a + "," + b)}},
+		"overriding": {kgo.SeedBrokers("PLAINTEXT://" + b), wrapped{kgo.SeedBrokers(a, b)}},
+		"secured":    {wrapped{kgo.SeedBrokers("SASL_SSL://"+a, b)}, wrapped{kgo.DialTLS()}, wrapped{login}},
+	} {
+		require.Equal(t, addrs, newClient(t, opts...).KgoClient().OptValue(kgo.SeedBrokers), name)
+	}
+	_, err := netclient.New(wrapped{kgo.SeedBrokers("SSL://" + a)})
+	require.ErrorContains(t, err, "needs TLS")
+}
+
 func TestNewRejectsSeeds(t *testing.T) {
 	addr := newCluster(t).ListenAddrs()[0]
 	login := kgo.SASL(plain.Auth{User: "u", Pass: "p"}.AsMechanism())
