@@ -66,6 +66,22 @@ func TestIdleCheckpointsKeepTheLastOutcome(t *testing.T) {
 	})
 }
 
+// A store may require that a pool's texts are unique, and its writer may have read the identity before Prepare.
+func TestPoolRenewsTheEpochOnlyOfAnEmptyTransactionThatIsStillPrepared(t *testing.T) {
+	embedded(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquire(p)
+		saved := k.prepareEmpty(s, s.Commit)
+		p.Release(s)
+		s = k.acquire(p)
+		require.Equal(t, saved.ProducerEpoch, s.ProducerEpoch())
+
+		k.prepareEmpty(s, func(context.Context) error { return nil })
+		p.Release(s)
+		require.Greater(t, k.acquire(p).ProducerEpoch(), saved.ProducerEpoch)
+	})
+}
+
 func TestEveryFormOfAnEmptyHandOffCompletes(t *testing.T) {
 	embedded(t, func(t *testing.T, k *kit) {
 		s := k.ready("id")
