@@ -6,6 +6,7 @@
 //   - dbtest runs real database servers
 //   - faultnet is a network that breaks at a chosen request
 //   - faulttable tests each request that a client sends with each fault
+//   - outage takes the brokers or a database away from a sample program
 //   - repairsim runs random scripts against the repair of lost markers
 //   - markerloss describes the markers that txntest has lost
 //   - readback reads records and offsets back
