@@ -13,7 +13,8 @@ import (
 )
 
 // This example acknowledges each record individually. A released record is redelivered, to
-// this member or another.
+// this member or another. Kafka drops it after five deliveries, so do not release records to
+// wait out an outage: hold them with AutoRenew, and retry.
 func ExampleConsumer() {
 	cluster, nc, err := paintShop("red", "green", "blue")
 	if err != nil {

@@ -16,8 +16,10 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-func consumeShared(ctx context.Context, nc *netclient.Client, handle func(*shareconsumer.Record) kgo.AckStatus) error {
-	consumer, err := shareconsumer.New(nc, "billing", shareconsumer.Topics("orders"))
+var errBadOrder = errors.New("bad order") // handle wraps it if a retry cannot help
+
+func consumeShared(ctx context.Context, nc *netclient.Client, handle func(context.Context, *shareconsumer.Record) error) error {
+	consumer, err := shareconsumer.New(nc, "billing", shareconsumer.Topics("orders"), shareconsumer.AutoRenew())
 	if err != nil {
 		return err
 	}
@@ -26,9 +28,28 @@ func consumeShared(ctx context.Context, nc *netclient.Client, handle func(*share
 			slog.Warn("poll failed", "err", err) // the consumer retries
 			continue
 		}
-		r.Ack(handle(r)) // kgo.AckAccept, AckRelease or AckReject
+		status := handleWithRetries(ctx, r, handle)
+		r.Ack(status)
 	}
 	return consumer.Close(context.WithoutCancel(ctx)) // sends acknowledgements, releases the rest
+}
+
+func handleWithRetries(ctx context.Context, r *shareconsumer.Record, handle func(context.Context, *shareconsumer.Record) error) kgo.AckStatus {
+	for {
+		err := handle(ctx, r)
+		if err == nil {
+			return kgo.AckAccept
+		}
+		slog.Warn("unable to handle an order", "partition", r.Partition, "offset", r.Offset, "err", err)
+		if errors.Is(err, errBadOrder) {
+			return kgo.AckReject
+		}
+		select {
+		case <-time.After(time.Second): // AutoRenew keeps the lock meanwhile
+		case <-ctx.Done():
+			return kgo.AckRelease
+		}
+	}
 }
 
 type invoices struct{ tc sharesink.TaskContext }
@@ -111,19 +132,19 @@ func (e *env) startAtEarliest(group string) {
 	require.NoError(e.t, shareconsumer.SetGroupConfig(e.t.Context(), e.nc, group, map[string]string{"share.auto.offset.reset": "earliest"}))
 }
 
-func TestOnlyReleasedRecordsAreRedelivered(t *testing.T) {
+func TestOnlyUnfinishedRecordsAreRedelivered(t *testing.T) {
 	withCluster(t, func(t *testing.T, e *env) {
 		e.startAtEarliest("billing")
-		e.write("accept", "release", "reject")
-		status := map[string]kgo.AckStatus{"accept": kgo.AckAccept, "release": kgo.AckRelease, "reject": kgo.AckReject}
+		e.write("good", "bad", "failing")
+		results := map[string]error{"bad": errBadOrder, "failing": errDown}
 		deliveries := make(map[string]int)
 		for range 2 { // the second member would receive any unacknowledged records
-			require.NoError(t, consumeShared(e.timeout(10*time.Second), e.nc, func(r *shareconsumer.Record) kgo.AckStatus {
-				deliveries[string(r.Value)]++
-				return status[string(r.Value)]
+			require.NoError(t, consumeShared(e.timeout(10*time.Second), e.nc, func(_ context.Context, r *shareconsumer.Record) error {
+				deliveries[string(r.Value)] = int(r.DeliveryCount())
+				return results[string(r.Value)]
 			}))
 		}
-		require.Equal(t, map[string]int{"accept": 1, "release": 5, "reject": 1}, deliveries)
+		require.Equal(t, map[string]int{"good": 1, "bad": 1, "failing": 2}, deliveries)
 	})
 }
 

@@ -117,9 +117,15 @@ var errDeclined = errors.New("the card was declined")
 // payments declines orders with a negative price, and fails every other call for the rest.
 var payments flakyPayments
 
-type flakyPayments struct{ calls atomic.Int32 }
+type flakyPayments struct {
+	calls  atomic.Int32
+	isDown atomic.Bool // fails every call
+}
 
 func (p *flakyPayments) Charge(_ context.Context, o order) ([]byte, error) {
+	if p.isDown.Load() {
+		return nil, errDown
+	}
 	if o.Price < 0 {
 		return nil, errDeclined
 	}

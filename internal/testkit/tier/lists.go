@@ -64,7 +64,7 @@ var longScenarios = list{
 		"TestSinkWithAPrimaryKeyGetsPastARunAcrossTheEndOfTheWindow",
 	},
 	"txnloop/internal/scorecard": {"TestBadRecords", "TestLiveHeapStaysWithinTheDocumentedLimit", "TestScorecard"},
-	"internal/doctest":           {"TestDuplicateThatWaitsOutALongWeekendIsDropped"},
+	"internal/doctest":           {"TestBrokerOutageDuringACommitLeavesOneOutput", "TestDuplicateThatWaitsOutALongWeekendIsDropped"},
 	"txnsession": {
 		"TestBeginAvoidsTheLastEpochOnKafka40",
 		"TestCommitAtTheLastEpoch",
