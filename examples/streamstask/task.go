@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -39,6 +40,10 @@ type task struct {
 	position int64 // the next record of the input
 	since    int   // records since the last commit
 }
+
+// retryBackoff is the pause after a failure. Without it, the task would read its whole changelog
+// again and again during an outage, as fast as the brokers allow.
+const retryBackoff = 500 * time.Millisecond
 
 // errKilled stops a task without aborting its transaction.
 var errKilled = errors.New("the task was killed")
@@ -149,6 +154,11 @@ func (t *task) recoverFrom(ctx context.Context, cause error) error {
 	default: // fenced, or the outcome is unknown: only a new task may continue
 		return cause
 	}
+	select {
+	case <-time.After(retryBackoff):
+	case <-ctx.Done():
+		return errors.Join(cause, ctx.Err())
+	}
 	at := t.position
 	if err := t.restore(ctx); err != nil {
 		return errors.Join(cause, err)
@@ -168,6 +178,10 @@ func (t *task) restore(ctx context.Context) error {
 	}
 	offsets, err := kadm.NewClient(t.nc.KgoClient()).FetchOffsets(kadm.RequireStable(ctx), t.app)
 	if err != nil && !errors.Is(err, kerr.GroupIDNotFound) { // nothing was committed yet
+		return err
+	}
+	// A partition with an error has no offset. Starting from 0 would count its words twice.
+	if err := offsets.Error(); err != nil {
 		return err
 	}
 	t.position, t.since = 0, 0
