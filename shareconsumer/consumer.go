@@ -185,7 +185,8 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 // and so are other statuses, nil, and records of another consumer. If a record
 // is known to be no longer held, or belongs to a transaction, its result is
 // [ErrNotHeld]. A mark that contradicts the record's first mark or its
-// transaction is logged as a warning.
+// transaction is logged as a warning. Without [ImplicitAcks], a release after a
+// mark or a commit is not logged, so you can defer the release of a whole batch.
 func (c *Consumer) MarkAcks(status kgo.AckStatus, rs ...*Record) {
 	if isMark(status) { // even a nil Consumer ignores other statuses
 		c.proto.markAcks(status, rs...)
@@ -272,10 +273,9 @@ func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession
 // [ErrClosed]. Close is idempotent, and every call waits for the first to
 // finish.
 //
-// You may stop in the middle of a batch and leave the rest to Close. It logs a
-// warning if an unacknowledged record is from an earlier Poll, or if you have
-// never acknowledged a record. With [ImplicitAcks], it logs a warning for any
-// unacknowledged record: call FlushAcks first to accept the last batch.
+// You may interrupt your work and leave the unfinished records to Close. It logs
+// a warning about them only if you have never acknowledged a record, or if you
+// use [ImplicitAcks]. In that mode, call FlushAcks first to accept the last batch.
 //
 // Records that are acknowledged in a transaction stay with it, and you can still
 // commit or abort it. Until then, and for a few seconds after a commit, the

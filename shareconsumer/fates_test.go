@@ -162,9 +162,18 @@ func TestUnacknowledgedRecordIsReported(t *testing.T) {
 			a, _ := p.receive(shareconsumer.AutoRenew())
 			p.pollInVain(110 * time.Second)
 			p.logged()
-			p.pollInVain(100 * time.Second)
-			p.logged(saysForgotten, saysForgotten)
+			p.pollInVain(30 * time.Second)
+			p.logged(saysForgotten)
 			require.True(p, a.Held())
+		},
+		"once per consumer if long jobs run while Poll waits": func(p *program) {
+			for range 2 {
+				a, b := p.receive(shareconsumer.AutoRenew())
+				p.pollInVain(4 * time.Minute)
+				p.c.MarkAcks(kgo.AckAccept, a, b)
+				p.close()
+			}
+			p.logged(saysForgotten, saysForgotten)
 		},
 		"not during a long job": func(p *program) {
 			a, b := p.receive(shareconsumer.AutoRenew())
@@ -179,12 +188,12 @@ func TestUnacknowledgedRecordIsReported(t *testing.T) {
 			p.close()
 			p.logged(saysLeftAtClose)
 		},
-		"Close after a later Poll": func(p *program) {
+		"not if Close interrupts a job from an earlier Poll": func(p *program) {
 			_, b := p.receive()
 			b.Ack(kgo.AckAccept)
 			p.pollInVain(time.Second)
 			p.close()
-			p.logged(saysLeftAtClose)
+			p.logged()
 		},
 		"Close with ImplicitAcks after a mark": func(p *program) {
 			a, _ := p.receive(shareconsumer.ImplicitAcks())
@@ -234,16 +243,32 @@ func TestMarkWithoutEffectIsReported(t *testing.T) {
 			p.abort()
 			p.poll(p.c, 2)
 		},
-		"release after the commit": func(p *program) {
+		"reject after the commit": func(p *program) {
 			a, b := p.receive()
 			p.begin(a, b)
 			p.commit()
-			a.Ack(kgo.AckRelease)
+			a.Ack(kgo.AckReject)
 			p.logged(saysSecondMark)
 		},
-		"release after an accept": func(p *program) {
-			a, _ := p.receive()
+		"not a deferred release after the commit": func(p *program) {
+			a, b := p.receive()
+			p.begin(a, b)
+			p.commit()
+			p.c.MarkAcks(kgo.AckRelease, a, b)
+			p.pollInVain(time.Minute)
+			p.logged()
+		},
+		"not a deferred release after a mark": func(p *program) {
+			a, b := p.receive()
 			a.Ack(kgo.AckAccept)
+			b.Ack(kgo.AckReject)
+			p.c.MarkAcks(kgo.AckRelease, a, b)
+			p.pollInVain(time.Minute)
+			p.logged()
+		},
+		"release after an implicit accept": func(p *program) {
+			a, _ := p.receive(shareconsumer.ImplicitAcks())
+			p.pollInVain(time.Second)
 			a.Ack(kgo.AckRelease)
 			p.logged(saysSecondMark)
 		},

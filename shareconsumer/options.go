@@ -92,7 +92,8 @@ func ImplicitAcks() Opt { return opt{func(c *config) { c.implicit = true }} }
 //
 // Acknowledge every record that Poll returns: one that you forget stays locked,
 // and eventually stops its partition. A Poll that waits logs a warning if a
-// record has been unacknowledged for two minutes. The renewals continue.
+// record has been unacknowledged for two minutes. The renewals continue. A long
+// job looks the same, so each consumer logs this warning only once.
 //
 // With a [ClaimLog], the records in a transaction are renewed too, until the
 // transaction ends or fails, its timeout has passed since it first acknowledged
