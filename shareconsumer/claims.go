@@ -54,6 +54,10 @@ var (
 // errOutdated means that a transaction was not committed because BumpGeneration was called.
 var errOutdated = errors.New("BumpGeneration was called after the records were delivered; call Abort and process them again")
 
+// errUnclaimed means that a call in another goroutine staged records after Commit had passed the step that writes
+// claims. If they were committed and their acknowledgement were lost, another member would process them again.
+var errUnclaimed = errors.New("records were acknowledged while Commit was running, too late for their claim; call Abort and process them again")
+
 // ClaimLog makes [Consumer.AcknowledgeTransactionally] work on released
 // brokers: Kafka 4.2 and later with transaction.version 2. Create the topic
 // with [CreateClaimLog]. Each transaction writes a claim to the topic, listing
@@ -329,7 +333,11 @@ func (cv claimValidator) Flush(ctx context.Context) error {
 	pr, cl := cv.txns.proto, cv.txns.claims
 	pr.mu.Lock()
 	written := cl.written[cv.s]
+	hasUnclaimed := slices.ContainsFunc(cv.txns.staged[cv.s], func(r *lockedRecord) bool { return r.claim != claimIncluded })
 	pr.mu.Unlock()
+	if hasUnclaimed {
+		return errUnclaimed
+	}
 	began := time.Now()
 	for _, w := range written {
 		verdict, err := cl.log.Validate(ctx, w.claim, w.producerID, w.offset)
