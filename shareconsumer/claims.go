@@ -64,6 +64,7 @@ var errUnclaimed = errors.New("records were acknowledged while Commit was runnin
 // the records it has processed, and commits only if no other transaction has
 // committed them. Acknowledgements are sent after the commit. If one is lost,
 // the record is redelivered, recognized, and skipped ([Batch].Skipped).
+// [txnsession.Session.AddShareAcks] uses the log too, if the cluster lacks KIP-1289.
 //
 // All members of a group must use the same claim log, even once the brokers no
 // longer require one. Commit fails with [ErrDuplicate] if another member

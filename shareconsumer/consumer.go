@@ -41,6 +41,7 @@ import (
 //
 //	transactions.go                     their state, and what the protocol calls
 //	staging.go, settle.go               adding records to a transaction, and settling them
+//	stagingranges.go                    finding them by their offsets, for Session.AddShareAcks
 //	stagedlocks.go                      renewing their locks meanwhile
 //	precommit.go                        the pre-commit check without a claim log (KIP-1289)
 //	claims.go, claimcheck.go            writing and validating claims; the checks before Poll
