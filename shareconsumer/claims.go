@@ -74,6 +74,11 @@ var errUnclaimed = errors.New("records were acknowledged while Commit was runnin
 // transaction, because other members wait that long for a dead member's
 // records.
 //
+// Before you replace or remove a group's claim log, let the group reach a lag
+// of zero, and then stop all members. Only the old log knows the records that
+// are committed but unacknowledged, as after a crash or a commit that follows
+// [Consumer.Close].
+//
 // The first Poll reads the log and fails with [ErrClaimLogConfig] if it finds a
 // misconfiguration. It also logs a warning if the group has no
 // share.isolation.level, because Kafka's default delivers the records of aborted
@@ -108,8 +113,9 @@ func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, con
 // are skipped: Poll fails if it can detect the reset, and logs a warning if
 // not. Stop the members first, and call it only if the reset succeeded, or
 // records that are committed but not yet acknowledged are processed twice. That
-// also applies to partitions that were not reset, so if a member was killed, let
-// another catch up and stop cleanly before the reset.
+// also applies to partitions that were not reset, so let the group reach a lag of
+// zero before you stop the members. A clean stop is not enough: a commit that
+// follows [Consumer.Close] leaves such records, as a crash does.
 func BumpGeneration(ctx context.Context, nc *netclient.Client, claimTopic, group string) (generation int64, err error) {
 	const op = "bump generation"
 	if door.Of(nc) == nil {

@@ -282,6 +282,11 @@ func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession
 // commit or abort it. Until then, and for a few seconds after a commit, the
 // consumer's connections stay open, unless the netclient is closed.
 //
+// With a [ClaimLog], the consumer never acknowledges records that you commit after
+// Close. They count toward the group's lag until another member receives them,
+// finds them in the log and skips them. If you change the claim log or call
+// [BumpGeneration] before that, they are processed twice.
+//
 // ctx limits the wait, which is at most 10 s. If ctx is already done, Close
 // still allows 2 s for its requests, so that a deferred Close(ctx) works after
 // SIGTERM has canceled ctx. The error describes what was interrupted or could

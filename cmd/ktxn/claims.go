@@ -185,9 +185,9 @@ func (a *app) claimsBumpCommand() *cobra.Command {
 		Use:   "bump GROUP",
 		Short: "Let a share group reprocess records after an offset reset",
 		Long: `Start a new generation, which discards the group's claims for all of its topics.
-Stop the members cleanly and reset the group's offsets first: every record that
-the group delivers afterward is processed, even if its output was committed
-before.`,
+First let the group reach a lag of zero, stop the members cleanly, and reset the
+group's offsets: every record that the group delivers afterward is processed,
+even if its output was committed before.`,
 		Args: cobra.ExactArgs(1),
 	}
 	topic := addClaimLogFlag(cmd)
