@@ -6,19 +6,22 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/goleak"
 
 	"github.com/ktxn/ktxn/examples/internal/examplekit"
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(kafkatest.Main(m)) }
 
 // readmeLoop is the first program of the README.
 func readmeLoop(ctx context.Context, billFor func(*kgo.Record) []byte, brokers ...string) error {
@@ -72,6 +75,19 @@ func readme(ctx context.Context, brokers ...string) error {
 	return session.Commit(ctx) // nil: both records are written and committed
 }
 
+// billUntilCake runs the README's loop until it has billed the last order of the README's session.
+func billUntilCake(ctx context.Context, brokers []string) error {
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	billFor := func(order *kgo.Record) []byte {
+		if string(order.Value) == "one cake" {
+			stop()
+		}
+		return fmt.Appendf(nil, "a bill for %s", order.Value)
+	}
+	return readmeLoop(running, billFor, brokers...)
+}
+
 func Example() {
 	ctx := context.Background()
 	cluster, err := examplekit.Open(ctx, "")
@@ -88,15 +104,7 @@ func Example() {
 		fmt.Println(err)
 		return
 	}
-	running, stop := context.WithCancel(ctx)
-	defer stop()
-	billFor := func(order *kgo.Record) []byte {
-		if string(order.Value) == "one cake" {
-			stop()
-		}
-		return fmt.Appendf(nil, "a bill for %s", order.Value)
-	}
-	if err := readmeLoop(running, billFor, strings.Split(cluster.Brokers(), ",")...); err != nil {
+	if err := billUntilCake(ctx, strings.Split(cluster.Brokers(), ",")); err != nil {
 		fmt.Println(err)
 		return
 	}
@@ -111,6 +119,27 @@ func Example() {
 	// Output:
 	// a bill for two coffees
 	// a bill for one cake
+}
+
+// The README's topics, group and transactional ID have fixed names, so the test needs a Kafka of its own.
+func TestReadmeRunsOnRealKafka(t *testing.T) {
+	brokers := kafkatest.Own(t, kafkatest.Latest()).Seeds()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	cluster, err := examplekit.Open(ctx, strings.Join(brokers, ","))
+	require.NoError(t, err)
+	defer cluster.Close()
+	require.NoError(t, cluster.CreateTopics(ctx, 1, nil, "orders", "bills"))
+
+	require.NoError(t, readme(ctx, brokers...))
+	orders, err := cluster.ReadResult(ctx, "orders")
+	require.NoError(t, err)
+	require.Equal(t, []string{"two coffees", "one cake"}, testkit.Values(orders))
+
+	require.NoError(t, billUntilCake(ctx, brokers))
+	bills, err := cluster.ReadResult(ctx, "bills")
+	require.NoError(t, err)
+	require.Equal(t, []string{"a bill for two coffees", "a bill for one cake"}, testkit.Values(bills))
 }
 
 // TestReadmeHasThisProgram compares the README's code with the program here, which also
