@@ -316,3 +316,16 @@ func TestHookRetry(t *testing.T) {
 		})
 	}
 }
+
+func TestDelayedCopyOfACommittedBatchDoesNotFailTheNextTransaction(t *testing.T) {
+	eachTV0(t, func(t *testing.T, k *kit) {
+		_, p := k.start()
+		k.write(p, k.rec(0, "first"))
+		late := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.CutLate, Times: 1})
+		k.write(p, k.rec(0, "retried"))
+		k.AwaitMarkers()
+		require.NoError(t, late.Deliver(k.Ctx()))
+		k.write(p, k.rec(0, "next"))
+		require.Equal(t, []string{"first", "retried", "next"}, k.committed()[0])
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
@@ -128,5 +129,37 @@ func TestBeginRepeatsItsOwnInitialization(t *testing.T) {
 			cut.Remove()
 			require.ErrorIs(t, s.Begin(k.Ctx()), txnsession.ErrState, "the application repeats its own Initialize")
 		}, txntest.TransactionVersion(0))
+	}
+}
+
+func TestOnlyABatchThatMayArriveAgainCostsAnEpoch(t *testing.T) {
+	for name, tc := range map[string]struct {
+		release  string // empty for TV2
+		action   faultnet.Action
+		renewals int
+	}{
+		"no response":             {"3.7", faultnet.CutAfter, 1},
+		"an error as response":    {"3.7", faultnet.AnswerAfter, 0},
+		"without verification":    {"3.5", faultnet.CutAfter, 0},
+		"each end bumps an epoch": {"", faultnet.CutAfter, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on := onTV0
+			if tc.release == "" {
+				on = onTV2
+			}
+			on(t, func(t *testing.T, k *kit) {
+				if tc.release != "" {
+					k.asRelease(tc.release)
+				}
+				p := k.pool(1)
+				fault := k.inject(kmsg.Produce, tc.action, 1, kerr.RequestTimedOut.Code)
+				for range 3 {
+					require.NoError(t, p.Do(k.Ctx(), k.producing("order")))
+				}
+				require.Equal(t, 1, fault.Hits())
+				require.Equal(t, 1+tc.renewals, k.Requests(kmsg.InitProducerID))
+			})
+		})
 	}
 }

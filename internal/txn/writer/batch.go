@@ -58,6 +58,7 @@ type batch struct {
 	retries   int
 	uncounted int  // retries that RecordRetries does not limit
 	maybeSent bool // an attempt had no definite response, so a broker may have the batch or still receive it
+	mayArrive bool // an attempt had no response at all, so the network may still deliver a copy
 	abandoned bool // failed while in a request, which still reads buf
 
 	// The result.

@@ -90,6 +90,13 @@ func (w *Writer) endGathering() {
 	w.startOwner(&w.suspects, 1)
 }
 
+// reportLateCopy tells the session that a copy of an accepted batch may still reach a broker.
+func (tx *transaction) reportLateCopy(produceVersion int16) {
+	if txn, ok := tx.txn.(*txnsession.Txn); ok {
+		door.Of(txn).ExpectLateCopy(produceVersion)
+	}
+}
+
 // reportDropped tells the session that a record for the topic will not get as far as Txn.Own.
 func (tx *transaction) reportDropped(topic string) {
 	if txn, ok := tx.txn.(*txnsession.Txn); ok {

@@ -152,12 +152,16 @@ func (b *batch) handleResponse(q *request) {
 	switch {
 	case q.err != nil:
 		b.maybeSent = b.maybeSent || q.maybeSent
+		b.mayArrive = b.mayArrive || q.maybeSent
 		b.handleNoResponse(q.err, !q.maybeSent && transport.IsHandshakeError(q.err))
 	case b.response == nil:
 		b.maybeSent = b.maybeSent || q.maybeWritten()
 		b.handleNoResponse(errPartitionOmitted, false)
 	case b.response.ErrorCode == 0, b.response.ErrorCode == kerr.DuplicateSequenceNumber.Code:
 		b.accepted()
+		if b.mayArrive {
+			p.tx.reportLateCopy(q.resp.Version)
+		}
 	default:
 		b.maybeSent = b.maybeSent || mayHaveAppended(b.response.ErrorCode)
 		p.tx.w.log.Log(kgo.LogLevelDebug, "a batch was not accepted",
