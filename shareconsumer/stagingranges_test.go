@@ -266,18 +266,12 @@ func TestAddShareAcksClaimsWhenItIsRepeatedAfterAnInterruption(t *testing.T) {
 	})
 }
 
-func TestAddShareAcksDuringCommitIsNotCommittedWithoutAClaim(t *testing.T) {
+func TestCommitClaimsTheRecordsOfARunningAddShareAcks(t *testing.T) {
 	embeddedAdding(t, func(p *adding) {
 		delay, added := p.addSlowly(p.Ctx())
 		time.AfterFunc(time.Second, delay.Release)
-		err := p.s.Commit(p.Ctx())
+		p.commit()
 		require.NoError(p, <-added)
-		if err != nil {
-			require.True(p, txnsession.IsAbortable(err), err)
-			p.abort()
-			p.begin(p.poll(p.c, 2)...)
-			p.commit()
-		}
 		p.nc.Close()
 		p.successorSkips(2)
 	})

@@ -62,6 +62,9 @@ func (t *transaction) drainLocked(how drainKind) drain {
 // may be prepared or committed if the pre-commit check passes.
 func (s *Session) flush(ctx context.Context, op string, t *transaction, d drain) (drain, error) {
 	err := await(ctx, d.idle)
+	if d.idle != nil {
+		d.participants = t.enlisted() // the awaited calls may have enlisted more
+	}
 	if err == nil && slices.ContainsFunc(d.participants, addsWorkInFlush) {
 		d.participants, err = s.flushApplications(ctx, t)
 	}
