@@ -63,9 +63,10 @@
 //
 // For each batch, make the calls in this order:
 //
-//  1. Poll, and do the work. Release or reject each record whose work fails.
+//  1. Poll, and do the work. If it fails, hold the record with [AutoRenew], back
+//     off and retry. If the record itself is bad, its output is a dead letter.
 //  2. Call the session's Begin.
-//  3. Call AcknowledgeTransactionally with the records that succeeded. They
+//  3. Call AcknowledgeTransactionally with the records whose work is done. They
 //     cannot be released after that.
 //  4. Produce their output, and call Commit.
 //

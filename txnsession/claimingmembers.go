@@ -41,11 +41,6 @@ func claimingMembersOf(tc *transport.Client) *claimingMembers {
 	})
 }
 
-// RegisterClaimingMember lets [Session.AddShareAcks] use a share consumer's claim log, in all sessions of tc.
-func (opener) RegisterClaimingMember(tc *transport.Client, group, memberID string, stage rangeStager) (unregister func()) {
-	return claimingMembersOf(tc).register(shareMemberKey{group, memberID}, stage)
-}
-
 func (ms *claimingMembers) register(key shareMemberKey, stage rangeStager) (unregister func()) {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()

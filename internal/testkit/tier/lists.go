@@ -23,6 +23,7 @@ var mainFeatures = list{
 		"TestCommitterResults",
 		"TestPoolDoCommitsOrAborts",
 	},
+	"e2e":           {"TestKIP1310Examples"},
 	"producer":      {"TestCommitAndAbort", "TestFenced"},
 	"shareconsumer": {"TestAccept", "TestClaimLogCommits"},
 	"sharesink":     {"TestAtLeastOnce", "TestExactlyOnceWithAClaimLog"},
