@@ -63,6 +63,12 @@ func (pr *protocol) markAcks(status kgo.AckStatus, rs ...*Record) {
 		if status != kgo.AckRenew {
 			pr.fates.hasAcknowledged = true
 		}
+		// A worker releases its batch after an abort. A concurrent Poll may have given the record to another worker
+		// by then, whose work would be repeated if it lost the lock.
+		isSuperseded := r.handout != l.handouts
+		if isSuperseded && status == kgo.AckRelease {
+			continue
+		}
 		earlier := pr.markOne(now, status, l)
 		// There may be no next fetch from a paused partition.
 		mustSend = mustSend || earlier || !l.from.partition.isFetchable(now)

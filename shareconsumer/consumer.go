@@ -188,6 +188,8 @@ func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 // [ErrNotHeld]. A mark that contradicts the record's first mark or its
 // transaction is logged as a warning. Without [ImplicitAcks], a release after a
 // mark or a commit is not logged, so you can defer the release of a whole batch.
+// Once Poll has returned a record again after an abort, only the new Record can
+// release it.
 func (c *Consumer) MarkAcks(status kgo.AckStatus, rs ...*Record) {
 	if isMark(status) { // even a nil Consumer ignores other statuses
 		c.proto.markAcks(status, rs...)

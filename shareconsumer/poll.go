@@ -102,6 +102,9 @@ func (pr *protocol) takeBuffered(limit int) Batch {
 		}
 		r.stage = delivered
 		r.withMember = pr.cfg.isSource
+		if !r.withMember {
+			r.handouts++
+		}
 		pr.fates.polled(r, now)
 		recs = append(recs, r.forApplication(r.record))
 		b.Records = append(b.Records, &recs[len(recs)-1])

@@ -26,6 +26,8 @@ type Record struct {
 	// wasStaged means that a loop or sink has added this Record to a transaction. After an abort, Poll
 	// returns the record again as another Record with the same lock. protocol.mu guards it.
 	wasStaged bool
+	// handout is the value of lock.handouts when this Record was returned.
+	handout uint16
 }
 
 // lockedRecord is the consumer's state for an acquired record. Acknowledgements depend only
@@ -53,6 +55,7 @@ type lockedRecord struct {
 	claim            claimStage          // always claimNone without a claim log
 	committed        bool                // committed in the claim log, even if its acknowledgement fails
 	withMember       bool                // a loop or sink has it, and may finish it even without the lock
+	handouts         uint16              // how often Poll has returned it to the application, as after aborts; always 0 in a loop or sink
 	checked          uint32              // transactions.checks when stageable last saw it
 	returnedAt       time.Time           // when a transaction that had staged it last ended without a known commit; zero if none has
 }
@@ -110,7 +113,7 @@ func (r *lockedRecord) hasLostLock(now time.Time) bool { return r.from.lost() ||
 
 // forApplication returns the record for the application, with the fields of rec.
 func (r *lockedRecord) forApplication(rec *kgo.Record) Record {
-	return Record{Record: rec, TopicID: r.from.partition.key.topicID, lock: r}
+	return Record{Record: rec, TopicID: r.from.partition.key.topicID, lock: r, handout: r.handouts}
 }
 
 func (r *lockedRecord) notHeld() error {
