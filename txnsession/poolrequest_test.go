@@ -83,6 +83,10 @@ func TestLateWorkStaysOutOfTheNextRequest(t *testing.T) {
 					return nil
 				}))
 
+				require.NoError(t, p.Do(late, func(context.Context, *txnsession.Session) error {
+					handle.Produce(late, k.newRecord("late, in a follow-up"), nil)
+					return nil
+				}))
 				s := k.acquire(p)
 				require.NoError(t, s.Begin(k.Ctx()))
 				handle.Produce(late, k.newRecord("late, after Acquire"), nil)
@@ -184,18 +188,20 @@ func TestContextOfEndedDoMayBorrowAgain(t *testing.T) {
 			return err
 		}))
 
-		late = k.failedRequest(k.Ctx(), p)
+		canceled, kept := k.leftBehind(p, func(func()) error { return errDeclined })
+		late = context.WithoutCancel(canceled)
 		s, err := p.Acquire(late)
 		require.NoError(t, err)
 		require.NoError(t, s.Begin(late))
 		k.produceTo(late, s, "acquire")
+		kept.Produce(late, k.newRecord("kept"), nil)
 		require.NoError(t, s.Commit(late))
 
 		plain := k.begun("plain")
 		k.produceTo(late, plain, "another session")
 		require.NoError(t, plain.Commit(late))
 
-		require.Equal(t, []string{"do", "flush", "acquire", "another session"}, k.committed())
+		require.Equal(t, []string{"do", "flush", "acquire", "kept", "another session"}, k.committed())
 		require.Empty(t, log.Lines(""))
 	})
 }
