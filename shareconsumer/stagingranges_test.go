@@ -171,6 +171,7 @@ func TestAddShareAcksClaimsOnlyHeldRecords(t *testing.T) {
 				err := p.add(bad)
 				require.ErrorContains(p, err, "AcknowledgeTransactionally")
 				require.ErrorIs(p, err, kerr.InvalidRecordState)
+				require.ErrorIs(p, err, txnsession.ErrShareAcksUnsupported)
 				require.Equal(p, wasHeld, p.a.Held(), "no record is staged")
 				p.mustAbort(err, shareconsumer.ErrNotHeld)
 			})

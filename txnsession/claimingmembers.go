@@ -2,7 +2,6 @@ package txnsession
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -73,7 +72,8 @@ func (s *Session) claimThrough(ctx context.Context, t *transaction, w *work, mem
 		return s.addClaims(t, p, acks)
 	})
 	if err != nil {
-		err = fmt.Errorf("using the consumer's claim log: %w", err)
+		// A program may fall back to AcknowledgeTransactionally after ErrShareAcksUnsupported, as for a range with a gap.
+		err = &messageError{"using the consumer's claim log: " + err.Error(), []error{err, ErrShareAcksUnsupported}}
 		return s.workFailed(ctx, t, w, transport.Result{Err: err, Class: transport.ClassAbortable})
 	}
 	s.mu.Lock()
