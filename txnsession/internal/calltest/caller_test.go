@@ -71,6 +71,7 @@ type caller struct {
 	dos      []*loan         // the calls of Do that ctx comes from, innermost last
 	session  *txnsession.Session
 	producer *producer.Producer // need not be session's
+	handle   *loan              // in which For has returned producer; nil for a shared producer
 	loan     *loan              // of session; nil for the shared one
 
 	depth     int  // of nested calls of Do, promises and goroutines

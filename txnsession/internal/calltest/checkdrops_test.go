@@ -16,7 +16,7 @@ func (m *model) checkDropsAreCounted() {
 	least, most := 0, 0
 	for _, r := range m.records {
 		if m.seen.note("a drop must be counted", m.isCertainDrop(r)) {
-			m.seen.note("a drop has the context of a finished Do", r.do != nil && r.call.start > r.do.leave.end)
+			m.seen.note("a drop has the producer and context of a failed Do", r.isOfFailedDo() && r.call.start > r.do.leave.end)
 			least++
 		}
 		if !r.isWatched() && m.committed[r] == nil {

@@ -2,12 +2,13 @@ package calltest_test
 
 import (
 	"slices"
+	"time"
 
 	"github.com/ktxn/ktxn/txnsession"
 )
 
 // checkFailuresHaveACause requires that on a healthy cluster, a transaction fails only for something that happened
-// while it was open. So an earlier drop may not fail it, nor a record of another request.
+// while it was open. So an earlier drop may not fail it, nor a late record of a failed Do.
 func (m *model) checkFailuresHaveACause() {
 	for _, c := range m.calls {
 		if !c.op.commits() || isFunctionsOwn(c.err) {
@@ -42,14 +43,30 @@ func (m *model) hasCauseToFail(t *txn, commit *call) bool {
 
 func (m *model) mayFailTransaction(r *record, commit *call) bool {
 	ranOutOfTime := !r.call.deadline.After(commit.ended)
-	if ranOutOfTime || r.isUnwritable() || r.trap.hasSprung {
+	if ranOutOfTime || r.mayBeCanceledByLeftover(commit.ended) || r.isUnwritable() || r.trap.hasSprung {
 		return true
 	}
 	mayFindBufferFull := m.manualFlushing && m.maxBuffered > 0
-	mayFindProducerClosed := slices.ContainsFunc(m.calls, func(c *call) bool {
-		return c.op == opCloseProducer && c.producer == r.call.producer && c.start < r.call.end
-	})
+	mayFindProducerClosed := slices.ContainsFunc(m.calls, r.mayFindProducerClosedBy)
 	return r.dropFailsTransaction() && (mayFindBufferFull || mayFindProducerClosed)
+}
+
+// mayBeCanceledByLeftover reports whether the context of an earlier attempt was live at r's call, and done by then.
+func (r *record) mayBeCanceledByLeftover(by time.Time) bool {
+	if r.leftover == nil {
+		return false
+	}
+	deadline, _ := r.leftover.Deadline()
+	return !deadline.Before(r.call.started) && !deadline.After(by)
+}
+
+// mayFindProducerClosedBy allows for handles: those of a session share a producer until one of them is closed.
+func (r *record) mayFindProducerClosedBy(c *call) bool {
+	if c.op != opCloseProducer || c.start > r.call.end {
+		return false
+	}
+	mayShareProducer := r.handle != nil && c.session == r.handle.session && c.end > r.handle.start
+	return c.producer == r.call.producer || mayShareProducer
 }
 
 // hasRival reports whether another session may have taken the transactional ID from s by a tick.

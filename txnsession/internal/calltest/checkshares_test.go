@@ -57,6 +57,9 @@ func (d *delivery) isForgotten() bool {
 	return !d.isInTransaction && d.mark == 0 && !d.hasFailedWithErr
 }
 
+// wasAcknowledged includes the release that follows an error.
+func (d *delivery) wasAcknowledged() bool { return !d.isForgotten() }
+
 // mayHaveLostLock reports whether the lock may have expired while the member worked.
 func (d *delivery) mayHaveLostLock() bool {
 	g := d.member.g
@@ -110,24 +113,28 @@ func (g *shareGroup) reportDelay() time.Duration {
 	return 2 * lockDuration
 }
 
-// checkForgottenIsReported leaves out a member that closes right after the record's Poll, as a correct one may.
+// checkForgottenIsReported leaves out a member that closes right after the record's Poll, as a correct one may. So
+// may one that has acknowledged other records, as long as the record is locked.
 func (g *shareGroup) checkForgottenIsReported(d *delivery) {
 	m := d.member
 	if !d.isForgotten() || m.polls == d.poll {
 		return
 	}
 	if g.seen.note("a member closed before a report was due", m.closed.Sub(d.left) < g.reportDelay()) {
-		if !d.wasReported(closeReleaseMessage, d.polled) && !d.wasReported(expiredMessage, d.polled) && !d.wasReported(renewedMessage, d.polled) {
+		mayBeLockedAtClose := g.autoRenews || !m.closed.After(d.lockExpires)
+		mayBeInterruptedJob := mayBeLockedAtClose && slices.ContainsFunc(m.deliveries, (*delivery).wasAcknowledged)
+		isReported := d.wasReported(closeReleaseMessage, d.polled) || d.wasReported(expiredMessage, d.polled) || m.hasLogged(renewedMessage)
+		if !isReported && !mayBeInterruptedJob {
 			g.Errorf("forgotten in silence, and closed: %v", d)
 		}
 		return
 	}
-	message := expiredMessage
+	isReported := d.wasReported(expiredMessage, d.polled)
 	if g.seen.note("a forgotten record was renewed", g.autoRenews) {
-		message = renewedMessage
+		isReported = m.hasLogged(renewedMessage) // a consumer logs that only once
 	}
 	g.seen.note("the lock of a forgotten record expired", !g.autoRenews)
-	if !d.wasReported(message, d.polled) {
+	if !isReported {
 		g.Errorf("forgotten in silence (AutoRenew %v): %v", g.autoRenews, d)
 	}
 }

@@ -119,6 +119,12 @@ func (h *history) finish(c *call, err error) {
 	c.end, c.ended, c.err = h.now, time.Now(), err
 }
 
+func (h *history) lastTick() tick {
+	h.writing.Lock()
+	defer h.writing.Unlock()
+	return h.now
+}
+
 func (h *history) unfinishedCalls() []*call {
 	h.writing.Lock()
 	defer h.writing.Unlock()

@@ -88,10 +88,14 @@ func (t *txn) narrow(c *call) {
 }
 
 // leftNothingOpen reports whether the session had no transaction for new records when c returned. A failed transaction
-// counts as open until Abort, because its Commit reports the records that it turns away.
+// counts as open until Abort, because its Commit reports the records that it turns away. For the same reason, that
+// of a failed session counts as open until the program tries to end it, or to start another.
 func (c *call) leftNothingOpen() bool {
 	if c.stateAfter == txnsession.StateAbortableError {
 		return c.isAcceptedAbort()
+	}
+	if c.stateAfter == txnsession.StateFatalError {
+		return c.op.ends() || c.op.begins() || c.op == opInitialize
 	}
 	return c.stateAfter != txnsession.StateInTransaction
 }
@@ -107,7 +111,7 @@ func (t *txn) mayHaveMet(c *call) bool {
 
 // mayHaveTaken reports whether r may belong to t.
 func (t *txn) mayHaveTaken(r *record) bool {
-	if r.do != nil && (r.do != t.begin.loan || r.call.start > r.do.leave.end) {
+	if r.isOfFailedDo() && (r.do != t.begin.loan || r.call.start > r.do.leave.end) {
 		return false
 	}
 	return t.mayHaveMet(r.call) && r.call.start < t.latestEnd

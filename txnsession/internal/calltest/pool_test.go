@@ -12,6 +12,7 @@ import (
 // loan is one use of a pool's session, by Do or Acquire.
 type loan struct {
 	session *txnsession.Session
+	start   tick  // the last one before the borrower called For
 	leave   *call // the end of Do, or Release
 }
 
@@ -32,9 +33,10 @@ func (c caller) withoutSession() caller {
 
 // holding returns the caller with a session that it has borrowed.
 func (c caller) holding(s *txnsession.Session) caller {
-	c.session, c.loan = s, &loan{session: s}
+	c.session, c.loan = s, &loan{session: s, start: c.lastTick()}
 	if p, err := producer.For(s, c.producerOpts()...); err == nil { // it fails if the pool was closed meanwhile
 		c.producer = p
+		c.handle = c.loan
 	}
 	return c
 }

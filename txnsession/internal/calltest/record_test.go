@@ -2,6 +2,7 @@ package calltest_test
 
 import (
 	"bytes"
+	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -15,7 +16,9 @@ type record struct {
 	id         int
 	call       *call
 	object     *kgo.Record
-	do         *loan // the innermost Do of the call's session that its context comes from, or nil
+	do         *loan           // the innermost Do of the call's session that its context comes from, or nil
+	handle     *loan           // in which For has returned its producer, or nil
+	leftover   context.Context // what an earlier attempt has left in the object, or nil
 	topic      string
 	size       int
 	hasPromise bool
@@ -47,18 +50,22 @@ func (r *record) headers() []kgo.RecordHeader { return []kgo.RecordHeader{{Key: 
 // isWatched reports whether the program gets the record's result.
 func (r *record) isWatched() bool { return r.hasPromise || r.call.op == opProduceSync }
 
+// isOfFailedDo reports whether the record's producer and context both come from one Do that has failed. Any other
+// record joins whichever transaction is open.
+func (r *record) isOfFailedDo() bool { return r.do != nil && r.do == r.handle && r.do.leave.err != nil }
+
 func (r *record) isUnwritable() bool { return r.topic == missingTopic || r.size == oversize }
 
 func (r *record) describe() string {
-	return fmt.Sprintf("record %d (topic %s, %d bytes, promise %t, retry %t, Do's context %t, panic %q, reports %v)",
-		r.id, r.topic, r.size, r.hasPromise, r.isRetry, r.do != nil, r.trap.place, r.reports)
+	return fmt.Sprintf("record %d (topic %s, %d bytes, promise %t, retry %t, Do's context %t, and its producer %t, panic %q, reports %v)",
+		r.id, r.topic, r.size, r.hasPromise, r.isRetry, r.do != nil, r.do != nil && r.do == r.handle, r.trap.place, r.reports)
 }
 
 func (r *record) String() string { return fmt.Sprint(r.describe(), " of ", r.call) }
 
 // newRecord adds a record to the history, and returns it with the object to produce.
 func (c caller) newRecord(made *call) (*record, *kgo.Record) {
-	r := &record{call: made, topic: pick(c.dice, topics...), size: pick(c.dice, 10, 100, 400), trap: c.drawTrap()}
+	r := &record{call: made, handle: c.handle, topic: pick(c.dice, topics...), size: pick(c.dice, 10, 100, 400), trap: c.drawTrap()}
 	for _, l := range c.dos {
 		if l.session == made.session {
 			r.do = l
@@ -75,6 +82,7 @@ func (c caller) newRecord(made *call) (*record, *kgo.Record) {
 		object = new(kgo.Record)
 	}
 	r.object = object
+	r.leftover = object.Context
 	c.add(r)
 	object.Topic, object.Key, object.Value, object.Headers = r.topic, r.key(), r.value(), r.headers()
 	return r, object

@@ -173,7 +173,10 @@ func (m *member) contradict(d *delivery) {
 	if !d.isRejected && m.g.oneIn(2) {
 		status = kgo.AckReject
 	}
-	d.contradicted = time.Now()
+	mayBeDeferredRelease := status == kgo.AckRelease && d.isFinished()
+	if !mayBeDeferredRelease {
+		d.contradicted = time.Now()
+	}
 	m.consumer.MarkAcks(status, d.Record)
 }
 

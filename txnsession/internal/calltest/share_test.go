@@ -77,7 +77,7 @@ type delivery struct {
 	isRejected       bool          // that acknowledgement was a reject
 	isAckCommitted   bool          // that transaction's Commit returned nil
 	mark             kgo.AckStatus // the first one outside a transaction, or 0
-	contradicted     time.Time     // when it was released or rejected after it had been accepted, or zero
+	contradicted     time.Time     // when it got a mark that contradicts its acknowledgement and must be reported, or zero
 	hasFailedWithErr bool          // a call about it has returned an error
 }
 
