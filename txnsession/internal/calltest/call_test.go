@@ -13,10 +13,11 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-const defaultSeeds = 150
+// misuseSeeds is the default number of seeds for each kind of program that makes mistakes.
+const misuseSeeds = 150
 
 func TestRandomCalls(t *testing.T) {
-	runSeeds(t, func(t *testing.T, seed uint64, seen *coverage) {
+	runSeeds(t, misuseSeeds, func(t *testing.T, seed uint64, seen *coverage) {
 		t.Helper()
 		w := newWorld(t, seed, seen)
 		w.makeCalls()
@@ -26,7 +27,7 @@ func TestRandomCalls(t *testing.T) {
 }
 
 // runSeeds runs the seeds one after another, so that two sessions with the same ID get different tags.
-func runSeeds(t *testing.T, run func(t *testing.T, seed uint64, seen *coverage)) {
+func runSeeds(t *testing.T, defaultSeeds uint64, run func(t *testing.T, seed uint64, seen *coverage)) {
 	t.Helper()
 	first, count := testkit.Seeds(t, defaultSeeds)
 	seen := newCoverage()
@@ -36,7 +37,7 @@ func runSeeds(t *testing.T, run func(t *testing.T, seed uint64, seen *coverage))
 			synctest.Test(t, func(t *testing.T) { run(t, seed, seen) })
 		})
 	}
-	if count >= defaultSeeds && !t.Failed() {
+	if count >= coveringSeeds && !t.Failed() {
 		seen.check(t)
 	}
 }

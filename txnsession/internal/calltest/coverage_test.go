@@ -7,6 +7,9 @@ import (
 	"testing"
 )
 
+// coveringSeeds is how many seeds reach every situation. In fewer, scheduling decides whether the rarest ones occur.
+const coveringSeeds = 150
+
 // coverage counts situations over all seeds. Without it, a change could make a check pass because nothing reaches it.
 type coverage struct {
 	mu     sync.Mutex

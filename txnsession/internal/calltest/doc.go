@@ -1,6 +1,8 @@
-// Package calltest checks that no sequence of calls loses a record in silence. It uses only the public API, on
-// txntest inside testing/synctest. Each of its three tests runs every seed. The checks are in the files that begin
-// with "check".
+// Package calltest checks that no sequence of calls loses a record in silence, and that no guard against a mistake
+// harms a correct program. It uses only the public API, on txntest inside testing/synctest.
+//
+// It has two modes of three tests each: those named TestRandom make mistakes and meet faults, and those named
+// TestCorrect do neither. Each test runs every seed. The checks are in the files that begin with "check".
 //
 // # Sessions and pools
 //
@@ -35,13 +37,33 @@
 // with or without AutoRenew. They mark records or acknowledge them in transactions. Some omit that, abort, release
 // what they have accepted, work slowly or close early. A careful member then finishes what is left.
 //
-// Each order must be finished once, and a member must be warned of each record whose fate it did not ask for. A member
-// that makes no mistake must get no such warning.
+// Each order must be finished once, and a member must be warned of each record whose fate it did not ask for, unless
+// a correct program makes the same calls. A member that makes no mistake must get no such warning.
+//
+// # Correct programs
+//
+// The files that begin with "correct" draw programs that follow the documentation, on a healthy cluster. They need no
+// model: every call must succeed, every record must be committed once unless the program withdraws it, and nothing may
+// be logged above INFO. All of them derive contexts, reuse those of other transactions, and retry aborted records.
+//
+//   - In TestCorrectCalls, requests use sessions, Do and Acquire. They fail, retry, nest and start follow-ups. A group
+//     consumer may share their pool, and a deploy may fence a process in the middle of a transaction.
+//   - In TestCorrectHandOffs, a writer saves checkpoints, half of them idle, in every form. It exits or crashes between
+//     its calls, and other processes commit the checkpoints, also concurrently and repeatedly.
+//   - In TestCorrectShares, members bill orders in their poll loop or in workers, with marks,
+//     AcknowledgeTransactionally or AddShareAcks. They defer releases, run long jobs, and stop at SIGTERM.
+//
+// There are three exceptions, in which the library lacks the information to do better:
+//
+//   - A recovery from only a producer ID and epoch may end with ErrOutcomeLost once the ID has been used again.
+//   - A member that polls during a job of minutes may get one warning.
+//   - SIGTERM interrupts no member before its first acknowledgement, because Close would warn.
 //
 // # Running it
 //
 // A seed repeats the choices, but not the scheduling of goroutines, so a failure may need several runs:
 //
-//	KTXN_SEEDS=5000 go test ./txnsession/internal/calltest -timeout 1h   # that many new seeds
+//	KTXN_SEEDS=5000 go test ./txnsession/internal/calltest -timeout 2h   # that many new seeds
+//	go test ./txnsession/internal/calltest -run Correct                  # one mode
 //	KTXN_SEED=17 go test ./txnsession/internal/calltest -count 20        # one, with its history if it fails
 package calltest

@@ -12,7 +12,7 @@ import (
 )
 
 func TestRandomHandOffs(t *testing.T) {
-	runSeeds(t, func(t *testing.T, seed uint64, seen *coverage) {
+	runSeeds(t, misuseSeeds, func(t *testing.T, seed uint64, seen *coverage) {
 		t.Helper()
 		h := newHandOffs(t, newDice(seed, seen))
 		for range 3 + h.intN(8) {

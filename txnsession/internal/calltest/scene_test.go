@@ -81,6 +81,8 @@ type process struct {
 	log    *logbook
 	net    *faultnet.Net
 
+	allowedWarning string // the beginning of a message that checkIsQuiet accepts once, or empty
+
 	life    context.Context
 	die     context.CancelFunc
 	closers []func(context.Context) error

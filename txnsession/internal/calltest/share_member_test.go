@@ -33,6 +33,15 @@ type member struct {
 }
 
 func (g *shareGroup) newMember() *member {
+	m := g.newMemberWith(txnsession.TransactionTimeout(shareTimeout))
+	var err error
+	m.producer, err = producer.For(m.session)
+	require.NoError(g, err)
+	return m
+}
+
+// newMemberWith returns a member that has no producer yet.
+func (g *shareGroup) newMemberWith(sessionOpts ...txnsession.Opt) *member {
 	m := &member{process: g.newProcess("member"), g: g}
 	opts := []shareconsumer.Opt{shareconsumer.Topics(ordersTopic), shareconsumer.MaxWait(5 * time.Second)}
 	if g.mechanism == claimLog {
@@ -50,9 +59,7 @@ func (g *shareGroup) newMember() *member {
 	var err error
 	m.consumer, err = shareconsumer.New(m.client, groupName, opts...)
 	require.NoError(g, err)
-	m.session, err = txnsession.New(m.client, m.name, txnsession.TransactionTimeout(shareTimeout))
-	require.NoError(g, err)
-	m.producer, err = producer.For(m.session)
+	m.session, err = txnsession.New(m.client, m.name, sessionOpts...)
 	require.NoError(g, err)
 	m.closers = append(m.closers, m.session.Close, m.consumer.Close)
 	require.NoError(g, m.session.Initialize(m.patiently()))

@@ -15,7 +15,7 @@ import (
 )
 
 func TestRandomShares(t *testing.T) {
-	runSeeds(t, func(t *testing.T, seed uint64, seen *coverage) {
+	runSeeds(t, misuseSeeds, func(t *testing.T, seed uint64, seen *coverage) {
 		t.Helper()
 		g := newShareGroup(t, newDice(seed, seen))
 		var running sync.WaitGroup
