@@ -277,3 +277,19 @@ func TestCommitClaimsTheRecordsOfARunningAddShareAcks(t *testing.T) {
 		p.successorSkips(2)
 	})
 }
+
+func TestCommitRejectsRecordsThatCameTooLateForTheirClaim(t *testing.T) {
+	embeddedAdding(t, func(p *adding) {
+		delay, added := p.addSlowly(p.Within(time.Second))
+		repeat := acknowledger(func(context.Context) error {
+			require.ErrorIs(p, <-added, context.DeadlineExceeded)
+			delay.Release()
+			return p.add(p.span(0, 1))
+		})
+		_, err := p.s.Enlist(&repeat, txnsession.PhaseSend) // claims are written before that phase
+		require.NoError(p, err)
+		err = p.s.Commit(p.Ctx())
+		require.ErrorContains(p, err, "too late for their claim")
+		require.True(p, txnsession.IsNotCommitted(err), err)
+	})
+}

@@ -74,9 +74,9 @@ func TestPoolRenewsTheEpochOnlyOfAnEmptyTransactionThatIsStillPrepared(t *testin
 		saved := k.prepareEmpty(s, s.Commit)
 		p.Release(s)
 		s = k.acquire(p)
-		require.Equal(t, saved.ProducerEpoch, s.ProducerEpoch())
+		left := k.prepareEmpty(s, func(context.Context) error { return nil })
+		require.Equal(t, saved.ProducerEpoch, left.ProducerEpoch)
 
-		k.prepareEmpty(s, func(context.Context) error { return nil })
 		p.Release(s)
 		require.Greater(t, k.acquire(p).ProducerEpoch(), saved.ProducerEpoch)
 	})
