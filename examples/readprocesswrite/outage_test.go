@@ -9,7 +9,7 @@ import (
 
 func TestBrokerOutageCountsEachWordOnce(t *testing.T) {
 	scenario := outage.Scenario{
-		Input: outage.Records("lines", "raven", "door door"),
+		Input: outage.Records("lines", "raven", "door door"), //nolint:dupword // the word is counted twice
 		Want:  map[string][]string{"counts": {"1", "2"}},
 	}
 	scenario.RunWithBrokersDown(t, func(ctx context.Context, _ *testing.T, e outage.Env) error {

@@ -17,7 +17,7 @@ func TestBrokerOutageAddsAnOrderOnce(t *testing.T) {
 	scenario.RunWithBrokersDown(t, func(ctx context.Context, t *testing.T, e outage.Env) error {
 		s := shop{group: "totals", orders: "orders", changelog: "totals", deadLetters: "bad-orders"}
 		require.NoError(t, s.table().CreateChangelog(ctx, e.Client, s.orders))
-		err := s.work(ctx, e.Client, instance)
+		err := s.work(ctx, e.Client, "survivor")
 		require.Equal(t, []string{`{"Orders":1,"Cents":5}`}, outage.Committed(t, e.Cluster, s.changelog))
 		return err
 	})
