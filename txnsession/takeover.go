@@ -100,9 +100,7 @@ func (s *Session) renewIdentity(ctx context.Context, lane *transport.Lane, held 
 			ours = revived
 			continue
 		}
-		res.Sent = res.Sent || earlier.Sent
-		res.NoResponse = res.NoResponse || earlier.NoResponse
-		res.MayArrive = res.MayArrive || earlier.MayArrive
+		res.AddAttemptsOf(earlier)
 		isRejected := mayBeFence(res.Err)
 		isServerError := errors.Is(res.Err, kerr.UnknownServerError) && ctx.Err() == nil
 		if !isRejected && !isServerError {

@@ -130,6 +130,13 @@ type Result struct {
 	Attempts int
 }
 
+// AddAttemptsOf makes r also report what another call for the same work may have sent.
+func (r *Result) AddAttemptsOf(other Result) {
+	r.Sent = r.Sent || other.Sent
+	r.NoResponse = r.NoResponse || other.NoResponse
+	r.MayArrive = r.MayArrive || other.MayArrive
+}
+
 // Text returns a nullable string of a response, or "" for null.
 func Text(s *string) string {
 	if s == nil {

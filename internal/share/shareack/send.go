@@ -76,9 +76,7 @@ func (s *sending) round(ctx context.Context, byLeader map[int32][]Ack) (moved, s
 	wg.Wait()
 	s.left = nil
 	for i, res := range results {
-		s.all.NoResponse = s.all.NoResponse || res.NoResponse
-		s.all.MayArrive = s.all.MayArrive || res.MayArrive
-		s.all.Sent = s.all.Sent || res.Sent
+		s.all.AddAttemptsOf(res)
 		switch {
 		case res.Err == nil:
 		case res.Class == transport.ClassRefresh && ctx.Err() == nil && time.Now().Before(s.until):
