@@ -239,9 +239,7 @@ func (l *outageLoop) verify(ctx context.Context) {
 
 func (l *outageLoop) await(ctx context.Context, what string, holds func() bool) {
 	l.Helper()
-	for ; !holds(); <-time.After(100 * time.Millisecond) {
-		require.NoError(l, ctx.Err(), "%s: waiting until %s", l.name, what)
-	}
+	require.NoError(l, pollUntil(ctx, holds), "%s: waiting until %s", l.name, what)
 }
 
 func awaitClosed(ctx context.Context, ch <-chan struct{}) error {

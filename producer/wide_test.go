@@ -236,14 +236,21 @@ func TestFailedRegistrationFallsBack(t *testing.T) {
 			onBrokers(t, 3, func(t *testing.T, k *spread) {
 				fault.Key, fault.Node, fault.Times = keyRegister, faultnet.Any, faultnet.Forever
 				failing := k.Net.Inject(fault)
-				for range 5 {
+				for range 2 {
 					k.write(k.p, k.oneEach("v")...)
 				}
-				require.Equal(t, 2, failing.Hits(), "the session backs off")
+				hits := failing.Hits()
+				if fault.Action == faultnet.Answer { // without a response, Commit repeats the add
+					require.Equal(t, 2, hits)
+				}
+				for range 3 {
+					k.write(k.p, k.oneEach("v")...)
+				}
+				require.Equal(t, hits, failing.Hits(), "the session backs off")
 				failing.Remove()
 				time.Sleep(time.Minute) // the bubble's clock
 				k.write(k.p, k.oneEach("v")...)
-				require.Len(t, k.registrations(), 3)
+				require.Len(t, k.registrations(), hits+1)
 				require.Len(t, k.Committed(), 18)
 			})
 		})

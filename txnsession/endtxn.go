@@ -44,6 +44,9 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 	} else {
 		call.MaxVersion = 4
 	}
+	if adds := t.addsToRepeat(commit); adds != nil {
+		call.Route = adds.send
+	}
 	if !t.tv2() || t.isAnyClient() {
 		// The transaction may have ended meanwhile and be followed by another of the
 		// same identity.

@@ -2,63 +2,192 @@ package txnsession
 
 import (
 	"context"
+	"errors"
 	"maps"
 	"slices"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-// A coordinator that moves twice in quick succession can forget a transaction whose records are written:
+// Kafka's coordinator can forget that it has added a partition or a group to a transaction, if that add was a retry:
 //
-//  1. Broker A logs that the transaction has begun, and loses its leadership when only B has copied that entry.
-//  2. B loads its whole log, including what is not replicated yet. It lets the leaders accept the records without
-//     another entry, because it has their partitions already.
+//  1. Broker A logs the add, and loses its leadership when only B has copied that entry. The request fails.
+//  2. B loads its whole log, including what is not replicated yet, and confirms the retry without another entry.
 //  3. C becomes the coordinator, and the entry is truncated.
 //
-// C rejects the commit, and no timeout ever ends the transaction. An abort would write no marker, so the records would
-// take the outcome of the ID's next transaction in their partitions. The session therefore adds those partitions again,
-// and then repeats the EndTxn.
+// The partition then gets no marker, and its records take the outcome of the ID's next transaction there.
 //
-// That needs TV2, where an unchanged epoch shows that the transaction has not ended. It must also take a single request,
-// or a delayed EndTxn could commit records without their offsets. docs/compatibility.md lists the cases that remain.
+// So once an add has failed, the session repeats all adds before every attempt of EndTxn, and sends that attempt to the
+// broker that has confirmed them. Repeating them once is not enough, because B would confirm that too. EndTxn's own entry
+// lists the partitions, and is replicated before the response.
+//
+// This needs TV2, where every end bumps the epoch, so that the coordinator rejects an add that comes too late. Before TV2,
+// an add after an applied EndTxn would open another transaction, which hides the outcome and can time out. The same goes
+// for a prepared transaction, which a committer may end without a new epoch.
+//
+// docs/compatibility.md lists the cases that remain.
 
-// showsForgotten reports whether the coordinator's state st lacks a transaction that it has registered and never ended.
-func (v view) showsForgotten(st txnState, found finding) bool {
-	isOnlyOurs := v.tv2 && v.registered && !v.isPrepared()
-	isMissing := found.Verdict == Unknown && st.Identity() == v.ident && !st.IsOngoing()
-	mayBeAbortedInPlace := st.IsAbort() && !found.lacksMarker // by a tool that uses the pre-TV2 protocol
-	return isOnlyOurs && isMissing && !mayBeAbortedInPlace
+const (
+	// addRetryLimit is how long an add is retried at one broker. Clients need not send adds under TV2, so a broker or
+	// proxy that always fails them must not block EndTxn. A coordinator that is only loading rejects that EndTxn too, and
+	// the adds start over.
+	addRetryLimit = 5 * time.Second
+	// forgottenCheckLimit bounds the query that precedes the adds of a commit.
+	forgottenCheckLimit = 2 * time.Second
+)
+
+// repeatedAdds repeats the adds of one transaction before each attempt of its EndTxn.
+type repeatedAdds struct {
+	t      *transaction
+	commit bool             // the EndTxn is a commit
+	calls  []transport.Call // the partitions come first: offsets that were committed without them would lose records
 }
 
-// reopen adds the partitions of the forgotten t again, and reports whether the coordinator has accepted them.
-func (t *transaction) reopen(ctx context.Context) bool {
+// addsToRepeat returns the adds that must precede an EndTxn of t, or nil if there are none.
+//
+// They include only partitions and groups that have accepted a write. In any other, the marker of t could replace a lost
+// one, or wait for a dead leader: see register.go.
+func (t *transaction) addsToRepeat(commit bool) *repeatedAdds {
 	s := t.s
 	s.mu.Lock()
+	defer s.mu.Unlock()
+	rejectsLateAdds := t.tv2() && !t.isPrepared()
+	if !t.hasFailedAdd || !rejectsLateAdds {
+		return nil
+	}
+	var calls []transport.Call
 	written := slices.Collect(maps.Keys(s.seqs)) // under TV2, they cover only this transaction
-	hasOtherWork := len(t.groups) > 0 || t.staged || t.hasOutsideWrites
-	timeLeft := s.timeoutLocked() - wait.Age(t.began) // afterward, an operator may have aborted it as hanging
+	if len(written) > 0 {
+		var longAgo time.Time // a topic that is unknown after a write was deleted, so the call does not wait for it
+		calls = append(calls, coordinator.AddPartitions(s.id, t.ident, written, longAgo))
+	}
+	groups := slices.Sorted(slices.Values(t.groups))
+	for _, group := range slices.Compact(groups) {
+		calls = append(calls, coordinator.AddOffsets(s.id, t.ident, group))
+	}
+	if len(calls) == 0 {
+		return nil
+	}
+	return &repeatedAdds{t: t, commit: commit, calls: calls}
+}
+
+// send repeats the adds until one broker has confirmed them all or one has failed, and returns that broker. node is
+// the coordinator as last known. send leaves errors to EndTxn, whose response tells how the transaction has ended.
+func (a *repeatedAdds) send(ctx context.Context, node int32) int32 {
+	deadline, hasDeadline := ctx.Deadline()
+	if hasDeadline && !a.commit { // Close tries only once, and an abort of some partitions is better than none
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
+		defer cancel()
+	}
+	for {
+		if a.commit && !a.t.mayAddBeforeCommit(ctx) {
+			return node
+		}
+		reached := a.sendRound(ctx, node)
+		if reached == node {
+			return node
+		}
+		node = reached
+	}
+}
+
+// sendRound sends the adds in order, and returns the broker that got the last one. It stops early if an add fails, or
+// if the coordinator has moved away from node.
+func (a *repeatedAdds) sendRound(ctx context.Context, node int32) int32 {
+	for _, call := range a.calls {
+		res := a.lane().Do(ctx, limitRetries(call))
+		hasMoved := res.Node >= 0 && res.Node != node
+		if hasMoved {
+			return res.Node
+		}
+		if res.Err != nil {
+			break
+		}
+	}
+	return node
+}
+
+// lane returns the lane of the adds. An abort may stop waiting for them, and its EndTxn must then not queue behind them.
+// They rarely delay lookups, because a coordinator that remembers them responds from memory.
+func (a *repeatedAdds) lane() *transport.Lane {
+	if a.commit {
+		return a.t.s.lane
+	}
+	return a.t.s.tc.Lookup()
+}
+
+// limitRetries returns a copy of call whose retries also stop when it has failed at one broker for addRetryLimit. A
+// deadline would not do: it could expire in a backoff, during which the coordinator has become ready for EndTxn.
+func limitRetries(call transport.Call) transport.Call {
+	var failingNode int32
+	var failingSince time.Time
+	stopsAnyway := call.StopIf
+	call.StopIf = func(res transport.Result) bool {
+		if stopsAnyway != nil && stopsAnyway(res) {
+			return true
+		}
+		if failingSince.IsZero() || res.Node != failingNode {
+			failingNode = res.Node
+			failingSince = time.Now()
+		}
+		return time.Since(failingSince) >= addRetryLimit
+	}
+	return call
+}
+
+// mayAddBeforeCommit reports whether a commit that follows the repeated adds would be complete. It logs a warning if the
+// coordinator has forgotten all of t. The adds then open t again, whereas without them the commit is rejected.
+func (t *transaction) mayAddBeforeCommit(ctx context.Context) bool {
+	s := t.s
+	s.mu.Lock()
+	knowsAllWork := !t.hasOutsideWork
 	s.mu.Unlock()
-	if hasOtherWork || len(written) == 0 || timeLeft <= 0 {
+
+	limited, cancel := context.WithTimeout(ctx, forgottenCheckLimit)
+	defer cancel()
+	st, err := coordinator.Describe(limited, s.tc.Lookup(), s.id)
+	isMissing := err == nil && st.Identity() == t.ident && !st.IsOngoing()
+	switch {
+	case !isMissing:
+		return knowsAllWork
+	case !knowsAllWork, t.mayBeAbortedInPlace(ctx, st):
 		s.warnForgotten("the coordinator has forgotten a transaction that cannot be reopened; its records may stay open")
 		return false
 	}
-	ctx, cancel := context.WithTimeout(ctx, timeLeft)
-	defer cancel()
-	res := s.lane.Do(ctx, coordinator.AddPartitions(s.id, t.ident, written, time.Now()))
-	if res.Err != nil {
-		s.warnForgotten("the coordinator has forgotten a transaction, and adding its partitions again failed; its records may stay open",
-			"err", res.Err)
+	s.warnForgotten("the coordinator has forgotten a transaction; adding its partitions again")
+	return true
+}
+
+// mayBeAbortedInPlace reports whether a tool may have aborted t without bumping its epoch. st is the coordinator's state,
+// which looks the same as if t were forgotten. A commit of the reopened transaction would succeed without its records.
+func (t *transaction) mayBeAbortedInPlace(ctx context.Context, st txnState) bool {
+	s := t.s
+	s.mu.Lock()
+	mayBeAbortedAsHanging := wait.Age(t.began) >= s.timeoutLocked()
+	s.mu.Unlock()
+	mayBeAbortedWithoutTV2 := st.IsAbort()
+	if !mayBeAbortedAsHanging && !mayBeAbortedWithoutTV2 {
 		return false
 	}
-	s.warnForgotten("the coordinator has forgotten a transaction, so its partitions were added again")
-	return true
+	_, err := s.findMarker(ctx, t)
+	isStillOpen := errors.Is(err, errNoMarker)
+	return !isStillOpen
+}
+
+// recordFailedAdd records that the coordinator may have logged an add of t without confirming it.
+func (t *transaction) recordFailedAdd() {
+	t.s.mu.Lock()
+	defer t.s.mu.Unlock()
+	t.hasFailedAdd = true
 }
 
 // warnForgotten logs msg as a warning once a minute, and otherwise at DEBUG. Each transactional ID has its own limit,
 // because an operator needs every ID whose records may stay open.
-func (s *Session) warnForgotten(msg string, keyvals ...any) {
+func (s *Session) warnForgotten(msg string) {
 	level := s.tc.Warnings().Level(msg + s.id)
-	s.tc.Logger().Log(level, msg, append([]any{"transactional_id", s.id}, keyvals...)...)
+	s.tc.Logger().Log(level, msg, "transactional_id", s.id)
 }

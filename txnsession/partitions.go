@@ -54,7 +54,7 @@ func (s *Session) AddPartitions(ctx context.Context, partitions map[string][]int
 	}
 	s.mu.Lock()
 	t.hasWork = true
-	t.hasOutsideWrites = true
+	t.hasOutsideWork = true
 	markers := s.markers
 	s.mu.Unlock()
 	if err := markers.Wait(ctx, t.ctx); err != nil {

@@ -117,6 +117,7 @@ func (t *transaction) recordWorkInDoubt(res transport.Result) {
 		return
 	}
 	t.setMayHaveOpenedLocked()
+	t.hasFailedAdd = true
 	t.workInDoubt = t.workInDoubt || res.MayArrive
 	if !t.registered && res.LostAt.After(t.opening.By) {
 		t.opening.By = res.LostAt

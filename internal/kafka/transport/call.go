@@ -82,6 +82,9 @@ type Call struct {
 	// it only for identical, read-only requests. A shared response is always newer than the
 	// attempt that receives it, and must not be modified.
 	SharedAs string
+	// Route, if set, is called before each attempt with the target's broker, and returns the broker that gets the
+	// attempt. It may send requests that must reach the same broker first.
+	Route func(ctx context.Context, node int32) int32
 	// Before, if set, is called just before each attempt is sent. An error fails the call
 	// with ClassFatal.
 	Before func(context.Context) error

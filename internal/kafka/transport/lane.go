@@ -94,7 +94,7 @@ func (c *Client) laneOf(id string, limit int) *Lane {
 	return c.lanes[h.Sum32()%uint32(len(c.lanes))]
 }
 
-// Lookup returns the lookup lane, for read-only requests.
+// Lookup returns the lookup lane, for requests that brokers serve from memory and that need no order.
 func (c *Client) Lookup() *Lane { return c.lookup }
 
 // OwnLane creates a dedicated coordinator lane. The returned function closes it and is

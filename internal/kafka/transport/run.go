@@ -121,7 +121,7 @@ func (r *run) once(ctx context.Context) *failure {
 	if ctx.Err() != nil {
 		return &failure{class: ClassRetriable, err: ctx.Err()}
 	}
-	node, err := r.l.resolve(ctx, r.call.Target)
+	node, err := r.chooseNode(ctx)
 	if err != nil {
 		return r.lookupFailure(ctx, err)
 	}
@@ -176,6 +176,16 @@ func (r *run) once(ctx context.Context) *failure {
 	r.res.Resp = resp
 	r.netErrs = 0
 	return r.responseFailure(req.Key(), resp)
+}
+
+// chooseNode returns the broker of the next attempt, or -1 for any.
+func (r *run) chooseNode(ctx context.Context) (int32, error) {
+	node, err := r.l.resolve(ctx, r.call.Target)
+	if err != nil || r.call.Route == nil {
+		return node, err
+	}
+	node = r.call.Route(ctx, node)
+	return node, ctx.Err()
 }
 
 // acquire sets lazy and held for a request to node.

@@ -4,7 +4,10 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -94,6 +97,32 @@ func (w *Writer) endGathering() {
 func (tx *transaction) reportLateCopy(produceVersion int16) {
 	if txn, ok := tx.txn.(*txnsession.Txn); ok {
 		door.Of(txn).ExpectLateCopy(produceVersion)
+	}
+}
+
+// mayHaveFailedToAdd reports whether the result of q leaves in doubt that the coordinator has added the partition of b.
+// Under TV2, the leader asks for that when it gets the partition's first batch.
+func (b *batch) mayHaveFailedToAdd(q *request) bool {
+	addsPartition := q.tx.tv2 && !b.p.accepted
+	if !addsPartition {
+		return false
+	}
+	if b.response == nil {
+		return q.maybeWritten()
+	}
+	code := b.response.ErrorCode
+	isRoutine := code == 0 || code == kerr.ConcurrentTransactions.Code
+	if isRoutine {
+		return false
+	}
+	// Kafka reports the coordinator's NOT_COORDINATOR as NOT_ENOUGH_REPLICAS, so no retriable code rules it out.
+	return transport.Classify(keyProduce, code) == transport.ClassRetriable
+}
+
+// reportFailedAdd tells the session that the coordinator could forget a partition: see txnsession/forgotten.go.
+func (tx *transaction) reportFailedAdd() {
+	if txn, ok := tx.txn.(*txnsession.Txn); ok {
+		door.Of(txn).AddFailed()
 	}
 }
 

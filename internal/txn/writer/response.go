@@ -79,6 +79,9 @@ func (s *sink) handle(q *request) {
 			b.freeBuf()
 			continue
 		}
+		if b.mayHaveFailedToAdd(q) {
+			q.tx.reportFailedAdd()
+		}
 		b.handleResponse(q)
 		b.response = nil
 		retriesFirstWrite := !p.accepted && p.own == owned && !b.state.finished()
