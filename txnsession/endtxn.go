@@ -44,8 +44,11 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 	} else {
 		call.MaxVersion = 4
 	}
-	if adds := t.addsToRepeat(commit); adds != nil {
-		call.Route = adds.send
+	if adds := t.addsToRepeat(); adds != nil {
+		call.Route = adds.beforeAbort
+		if commit {
+			call.Route = adds.beforeCommit
+		}
 	}
 	if !t.tv2() || t.isAnyClient() {
 		// The transaction may have ended meanwhile and be followed by another of the
@@ -67,6 +70,9 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 	if res.NoResponse || !res.Sent {
 		t.recordEndInDoubt(res)
 		t.unqueueCommit()
+	}
+	if res.Code == kerr.InvalidTxnState.Code { // the only sign of a failed add in a participant's own Produce
+		t.recordFailedAdd()
 	}
 	if stopped.rejected != nil {
 		return res, nil, s.flushFailed(ctx, op, stopped.rejected)

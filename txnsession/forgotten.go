@@ -7,7 +7,10 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -30,27 +33,22 @@ import (
 //
 // docs/compatibility.md lists the cases that remain.
 
-const (
-	// addRetryLimit is how long an add is retried at one broker. Clients need not send adds under TV2, so a broker or
-	// proxy that always fails them must not block EndTxn. A coordinator that is only loading rejects that EndTxn too, and
-	// the adds start over.
-	addRetryLimit = 5 * time.Second
-	// forgottenCheckLimit bounds the query that precedes the adds of a commit.
-	forgottenCheckLimit = 2 * time.Second
-)
+// addRetryLimit is how long an add is retried at one broker. Clients need not send adds under TV2, so a broker or proxy
+// that fails only them must not block EndTxn.
+const addRetryLimit = 5 * time.Second
 
 // repeatedAdds repeats the adds of one transaction before each attempt of its EndTxn.
 type repeatedAdds struct {
-	t      *transaction
-	commit bool             // the EndTxn is a commit
-	calls  []transport.Call // the partitions come first: offsets that were committed without them would lose records
+	t           *transaction
+	calls       []transport.Call // the partitions come first: offsets that were committed without them would lose records
+	isForgotten bool             // a coordinator has shown that it lacks all of t
 }
 
 // addsToRepeat returns the adds that must precede an EndTxn of t, or nil if there are none.
 //
 // They include only partitions and groups that have accepted a write. In any other, the marker of t could replace a lost
 // one, or wait for a dead leader: see register.go.
-func (t *transaction) addsToRepeat(commit bool) *repeatedAdds {
+func (t *transaction) addsToRepeat() *repeatedAdds {
 	s := t.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -71,53 +69,67 @@ func (t *transaction) addsToRepeat(commit bool) *repeatedAdds {
 	if len(calls) == 0 {
 		return nil
 	}
-	return &repeatedAdds{t: t, commit: commit, calls: calls}
+	return &repeatedAdds{t: t, calls: calls}
 }
 
-// send repeats the adds until one broker has confirmed them all or one has failed, and returns that broker. node is
-// the coordinator as last known. send leaves errors to EndTxn, whose response tells how the transaction has ended.
-func (a *repeatedAdds) send(ctx context.Context, node int32) int32 {
+// beforeAbort repeats the adds, and returns the broker that must get the abort. node is the coordinator as last known.
+//
+// Close tries only once, and an abort of some partitions is better than none. So the adds get half of the remaining time,
+// and use the lookup lane, where EndTxn cannot queue behind them.
+func (a *repeatedAdds) beforeAbort(ctx context.Context, node int32) int32 {
 	deadline, hasDeadline := ctx.Deadline()
-	if hasDeadline && !a.commit { // Close tries only once, and an abort of some partitions is better than none
+	if hasDeadline {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, time.Until(deadline)/2)
 		defer cancel()
 	}
+	return a.send(ctx, a.t.s.tc.Lookup(), node).Node
+}
+
+// beforeCommit is beforeAbort for a commit, which must not succeed in part. It first queries the coordinator, and keeps
+// trying while that broker is unavailable. It leaves lasting errors to EndTxn, whose response shows how t has ended.
+func (a *repeatedAdds) beforeCommit(ctx context.Context, node int32) int32 {
+	s := a.t.s
+	describe := query.DescribeTransactionCall(transport.TxnCoordinator(s.id), s.id)
 	for {
-		if a.commit && !a.t.mayAddBeforeCommit(ctx) {
+		described := s.lane.Do(ctx, limitRetries(describe))
+		if described.Node >= 0 {
+			node = described.Node
+		}
+		if !a.approveCommit(ctx, described) {
 			return node
 		}
-		reached := a.sendRound(ctx, node)
-		if reached == node {
+		added := a.send(ctx, s.lane, node)
+		node = added.Node
+		hasEnded := added.Class == transport.ClassFenced || added.Class == transport.ClassFatal
+		if added.Err == nil || hasEnded || ctx.Err() != nil {
 			return node
 		}
-		node = reached
+		isUnavailable := described.Class.Retries()
+		mustPersist := isUnavailable || a.isForgotten
+		isTransient := added.Class.Retries() && added.Code != kerr.UnknownTopicOrPartition.Code
+		if !mustPersist || !isTransient {
+			s.warnForgotten("cannot add a transaction's partitions again; if its coordinator has just moved twice, the commit may lack some", "err", added.Err)
+			return node
+		}
 	}
 }
 
-// sendRound sends the adds in order, and returns the broker that got the last one. It stops early if an add fails, or
-// if the coordinator has moved away from node.
-func (a *repeatedAdds) sendRound(ctx context.Context, node int32) int32 {
-	for _, call := range a.calls {
-		res := a.lane().Do(ctx, limitRetries(call))
+// send sends the adds until one broker has confirmed them all, or one has failed. It returns the last result, whose Node
+// is node unless the coordinator has moved.
+func (a *repeatedAdds) send(ctx context.Context, lane *transport.Lane, node int32) (res transport.Result) {
+	confirmed := 0
+	for confirmed < len(a.calls) && res.Err == nil {
+		res = lane.Do(ctx, limitRetries(a.calls[confirmed]))
+		confirmed++
 		hasMoved := res.Node >= 0 && res.Node != node
 		if hasMoved {
-			return res.Node
-		}
-		if res.Err != nil {
-			break
+			node = res.Node
+			confirmed = 0
 		}
 	}
-	return node
-}
-
-// lane returns the lane of the adds. An abort may stop waiting for them, and its EndTxn must then not queue behind them.
-// They rarely delay lookups, because a coordinator that remembers them responds from memory.
-func (a *repeatedAdds) lane() *transport.Lane {
-	if a.commit {
-		return a.t.s.lane
-	}
-	return a.t.s.tc.Lookup()
+	res.Node = node
+	return res
 }
 
 // limitRetries returns a copy of call whose retries also stop when it has failed at one broker for addRetryLimit. A
@@ -139,17 +151,15 @@ func limitRetries(call transport.Call) transport.Call {
 	return call
 }
 
-// mayAddBeforeCommit reports whether a commit that follows the repeated adds would be complete. It logs a warning if the
-// coordinator has forgotten all of t. The adds then open t again, whereas without them the commit is rejected.
-func (t *transaction) mayAddBeforeCommit(ctx context.Context) bool {
-	s := t.s
+// approveCommit reports whether a commit that follows the adds would be complete. If the coordinator has forgotten the
+// whole transaction, the adds open it again, whereas without them the commit is rejected. approveCommit logs and records that.
+func (a *repeatedAdds) approveCommit(ctx context.Context, described transport.Result) bool {
+	t, s := a.t, a.t.s
 	s.mu.Lock()
 	knowsAllWork := !t.hasOutsideWork
 	s.mu.Unlock()
 
-	limited, cancel := context.WithTimeout(ctx, forgottenCheckLimit)
-	defer cancel()
-	st, err := coordinator.Describe(limited, s.tc.Lookup(), s.id)
+	st, err := coordinator.ReadDescribed(described, s.id)
 	isMissing := err == nil && st.Identity() == t.ident && !st.IsOngoing()
 	switch {
 	case !isMissing:
@@ -159,16 +169,21 @@ func (t *transaction) mayAddBeforeCommit(ctx context.Context) bool {
 		return false
 	}
 	s.warnForgotten("the coordinator has forgotten a transaction; adding its partitions again")
+	a.isForgotten = true
 	return true
 }
 
-// mayBeAbortedInPlace reports whether a tool may have aborted t without bumping its epoch. st is the coordinator's state,
+// mayBeAbortedInPlace reports whether a tool may have aborted the records of t without bumping its epoch. st is the coordinator's state,
 // which looks the same as if t were forgotten. A commit of the reopened transaction would succeed without its records.
 func (t *transaction) mayBeAbortedInPlace(ctx context.Context, st txnState) bool {
 	s := t.s
 	s.mu.Lock()
 	mayBeAbortedAsHanging := wait.Age(t.began) >= s.timeoutLocked()
+	hasRecords := len(s.seqs) > 0
 	s.mu.Unlock()
+	if !hasRecords {
+		return false // offsets have no marker to read, and losing them only repeats input that had no output
+	}
 	mayBeAbortedWithoutTV2 := st.IsAbort()
 	if !mayBeAbortedAsHanging && !mayBeAbortedWithoutTV2 {
 		return false
@@ -187,7 +202,7 @@ func (t *transaction) recordFailedAdd() {
 
 // warnForgotten logs msg as a warning once a minute, and otherwise at DEBUG. Each transactional ID has its own limit,
 // because an operator needs every ID whose records may stay open.
-func (s *Session) warnForgotten(msg string) {
+func (s *Session) warnForgotten(msg string, keyvals ...any) {
 	level := s.tc.Warnings().Level(msg + s.id)
-	s.tc.Logger().Log(level, msg, "transactional_id", s.id)
+	s.tc.Logger().Log(level, msg, append([]any{"transactional_id", s.id}, keyvals...)...)
 }

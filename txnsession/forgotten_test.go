@@ -114,13 +114,13 @@ func TestCoordinatorThatLoadsForLongGetsTheAddsFirst(t *testing.T) {
 	onTV2(t, func(t *testing.T, k *kit) {
 		s := k.withFailedAdd()
 		loadedAt := time.Now().Add(18 * time.Second)
-		for _, key := range []kmsg.Key{kmsg.AddPartitionsToTxn, kmsg.EndTxn} {
+		for _, key := range []kmsg.Key{kmsg.DescribeTransactions, kmsg.AddPartitionsToTxn, kmsg.EndTxn} {
 			k.Net.Inject(faultnet.Fault{
 				Key: int16(key), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.CoordinatorLoadInProgress.Code, Times: forever,
 				Match: func(r faultnet.Request) bool { return r.At.Before(loadedAt) },
 			})
 		}
-		err := s.Commit(k.Within(time.Second))
+		err := s.Commit(k.Within(15 * time.Second))
 		require.True(t, txnsession.NeverSent(err), "%v", err)
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.Regexp(t, "partitions group end$", k.addsAndEnds(faultnet.Any))
@@ -205,6 +205,50 @@ func TestUnresolvedCommitReopensAForgottenTransaction(t *testing.T) {
 		k.forget("CompleteCommit")
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.Equal(t, []string{"a"}, k.committed())
+	})
+}
+
+func TestForgottenTransactionIsNotCommittedWithoutItsOffsets(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		s := k.withFailedAdd()
+		k.forget("CompleteCommit")
+		k.inject(kmsg.AddOffsetsToTxn, faultnet.CutBefore, forever, 0)
+		err := s.Commit(k.Within(20 * time.Second))
+		require.True(t, txnsession.NeverSent(err), "%v", err)
+	})
+}
+
+func TestCommitDoesNotWaitToAddADeletedTopic(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		s := k.withFailedAdd()
+		k.forget("CompleteCommit")
+		k.inject(kmsg.AddPartitionsToTxn, faultnet.Answer, 2, kerr.UnknownTopicOrPartition.Code)
+		k.inject(kmsg.EndTxn, faultnet.Answer, 1, kerr.InvalidTxnState.Code)
+		require.True(t, txnsession.IsNotCommitted(s.Commit(k.Ctx())))
+		require.Equal(t, "partitions end", k.addsAndEnds(faultnet.Any))
+	})
+}
+
+func TestForgottenTransactionWithOnlyOffsetsIsReopenedWithoutAWitness(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		s := k.begun("id")
+		k.inject(kmsg.TxnOffsetCommit, faultnet.Answer, 1, kerr.NotCoordinator.Code)
+		require.NoError(t, k.sendOffsets(k.Ctx(), s))
+		open := k.describe("id")
+		k.state("id", "CompleteAbort", open.ProducerID, open.ProducerEpoch)
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.Equal(t, "group end", k.addsAndEnds(faultnet.Any))
+	})
+}
+
+// The session does not see the Produce requests of the test's participant.
+func TestRejectedCommitRevealsAFailedAddOfAParticipant(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		s, _ := k.open("id", "a")
+		k.forget("CompleteCommit")
+		require.True(t, txnsession.IsNotCommitted(s.Commit(k.Ctx())))
+		require.NoError(t, s.Abort(k.Ctx()))
+		require.Equal(t, "end partitions end", k.addsAndEnds(faultnet.Any))
 	})
 }
 
