@@ -1,24 +1,15 @@
 package main
 
 import (
-	"bytes"
 	"context"
 	"errors"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
-	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/kafka/query"
-	"github.com/ktxn/ktxn/internal/loop/replaytag"
 )
 
-// sourceRecords reads the records that have become dead letters. It keeps the last fetch, because the next
-// letter's record is usually in there too.
-type sourceRecords struct {
-	topic   *query.Snapshot
-	fetched []*kgo.Record
-}
+// maxLookahead is how many dead letters share one pass over their source partitions. Each takes about 50 bytes,
+// however large its record is.
+const maxLookahead = 200_000
 
 // verifyOrigin returns l without its origin, unless the record that has failed was a copy that a replay wrote.
 //
@@ -29,8 +20,13 @@ func (r *replay) verifyOrigin(ctx context.Context, l dlq.Letter) (dlq.Letter, er
 	if !l.HasUnverifiedOrigin() {
 		return l, nil
 	}
+	if !r.sources.covers(l) {
+		if err := r.lookAhead(ctx, l); err != nil {
+			return l, err
+		}
+	}
 	failed, err := r.sources.find(ctx, r.c, l)
-	isUnreadable := isDLQDenial(err) || errors.Is(err, query.ErrTopicMissing) || errors.Is(err, errSourceGone)
+	isUnreadable := errors.Is(err, errSourceUnreadable)
 	if err != nil && !isUnreadable {
 		return l, err
 	}
@@ -41,54 +37,34 @@ func (r *replay) verifyOrigin(ctx context.Context, l dlq.Letter) (dlq.Letter, er
 		r.hasWarnedOfOrigins = true
 		return l.WithoutOrigin(), nil
 	}
-	if _, isCopy := replaytag.OriginOf(failed); !isCopy {
+	if !failed.isCopy {
 		return l.WithoutOrigin(), nil
 	}
 	return l, nil
 }
 
-// errSourceGone says that the source topic no longer has the record of a dead letter.
-var errSourceGone = errors.New("the record is no longer in its source topic")
-
-// find returns the record that became l.
-func (s *sourceRecords) find(ctx context.Context, c *cluster, l dlq.Letter) (*kgo.Record, error) {
-	if found := s.lookUp(l); found != nil {
-		return found, nil
+// lookAhead replaces r.sources with the source records of first and of the letters that follow it.
+func (r *replay) lookAhead(ctx context.Context, first dlq.Letter) error {
+	left := uint64(maxLookahead)
+	if r.opts.limit > 0 {
+		left = min(left, r.opts.limit)
 	}
-	if err := s.fetch(ctx, c, l); err != nil {
-		return nil, err
+	offsets := make(map[sourceID][]int64)
+	add := func(l dlq.Letter) {
+		id := sourceIDOf(l)
+		offsets[id] = append(offsets[id], l.SourceOffset)
 	}
-	if found := s.lookUp(l); found != nil {
-		return found, nil
-	}
-	return nil, errSourceGone
-}
-
-// fetch reads the source partition of l from its source offset.
-func (s *sourceRecords) fetch(ctx context.Context, c *cluster, l dlq.Letter) (err error) {
-	if s.topic == nil || s.topic.Name != l.SourceTopic {
-		s.topic, err = query.TakeSnapshot(ctx, door.Of(c.nc), l.SourceTopic)
-		if err != nil {
-			return err
+	add(first) // the scan misses it if compaction has just removed it
+	err := r.state.scan(ctx, first.Place(), func(l dlq.Letter) bool {
+		if l.HasUnverifiedOrigin() {
+			add(l)
 		}
+		left--
+		return left > 0
+	})
+	if err != nil {
+		return err
 	}
-	if int(l.SourcePartition) >= len(s.topic.Partitions) {
-		return errSourceGone
-	}
-	if p := s.topic.Partitions[l.SourcePartition]; l.SourceOffset < p.Start || l.SourceOffset >= p.End {
-		return errSourceGone
-	}
-	s.fetched, _, err = s.topic.Fetch(ctx, l.SourcePartition, l.SourceOffset)
-	return err
-}
-
-// lookUp searches the last fetch. It compares the content too, because a recreated topic has other records at the same offsets.
-func (s *sourceRecords) lookUp(l dlq.Letter) *kgo.Record {
-	for _, r := range s.fetched {
-		isAtSource := r.Offset == l.SourceOffset && r.Partition == l.SourcePartition && r.Topic == l.SourceTopic
-		if isAtSource && bytes.Equal(r.Key, l.SourceKey()) && bytes.Equal(r.Value, l.Value) {
-			return r
-		}
-	}
+	r.sources = newSourceRecords(offsets)
 	return nil
 }
