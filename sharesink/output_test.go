@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -299,5 +300,26 @@ func TestTaskProducesTheRecordsItWasGiven(t *testing.T) {
 		require.Equal(k, "7", headers["__connect.errors.offset"])
 		require.NotContains(k, headers, "hop")
 		k.nothingLeft()
+	})
+}
+
+// A promise does not make the task responsible for a record that Produce rejects.
+func TestBatchIsRetriedIfProduceRejectsOutputThatHasAPromise(t *testing.T) {
+	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
+		canceled, cancel := context.WithCancel(k.ctx())
+		cancel()
+		var puts atomic.Int32
+		put := func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			if puts.Add(1) == 1 {
+				ctx = canceled
+			}
+			tc.Produce(ctx, &kgo.Record{Topic: k.out, Value: rs[0].Value}, func(*kgo.Record, error) {})
+			return nil
+		}
+		k.produce(1)
+		w := k.run(k.nc, cfg, only(&task{put: put}))
+		k.eventually(func() bool { return puts.Load() == 2 }, "the batch is retried")
+		require.NoError(k, w.stop())
+		require.Equal(k, once("", 0, 1), k.read(k.out))
 	})
 }
