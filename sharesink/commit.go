@@ -69,9 +69,10 @@ func (r *runner) OutputFailed(records int, err error) *result {
 	case isKept, isSearched:
 		r.logFatalRetry("produce", nil, err)
 		return &result{
-			Undo:    true,
-			Mark:    scheduler.Mark{Verdict: scheduler.Retry, Err: err},
-			Failure: &scheduler.Failure{Op: "produce", Records: records, Err: err},
+			Undo:      true,
+			Mark:      scheduler.Mark{Verdict: scheduler.Retry, Err: err},
+			Failure:   &scheduler.Failure{Op: "produce", Records: records, Err: err},
+			Retriable: r.cfg.searchesForever(),
 		}
 	case waitsForTopic:
 		return new(requeued(err, &scheduler.Failure{Op: "produce", Records: records, Err: err}))

@@ -34,8 +34,8 @@ func (m Mode) String() string {
 
 // FatalPolicy says what happens after a fatal error. The affected records are
 // rejected under both policies, as in KIP-1302: without a DeadLetterTopic they are
-// not delivered again. To keep them, return [Retriable] or set [Config.RetryFatal]
-// or [Config.RetryFor].
+// not delivered again. To keep them, return [Retriable] or set [Config.RetryFatal].
+// [Config.RetryFor] keeps them for a time.
 type FatalPolicy uint8
 
 const (
@@ -123,14 +123,18 @@ type Config struct {
 	// a DeadLetterTopic or with RejectAndContinue. ParseConfig sets it for
 	// errors.tolerance=none.
 	RetryFatal bool
-	// RetryFor keeps RejectAndContinue from discarding records during an outage.
+	// RetryFor makes RejectAndContinue retry records before it discards them.
 	// After a fatal error, the worker retries the batch and splits it. It rejects
 	// a record only once that has failed alone for RetryFor while others
 	// succeeded. To find that out, it holds back a few good records, or else repeats
 	// the Put of one. Records that the task names in [RecordErrors] are still rejected
 	// immediately, as the whole batch is by default. It has no effect with a
 	// DeadLetterTopic or with StopWorker. ParseConfig sets it to 1 minute for
-	// errors.tolerance=all.
+	// errors.tolerance=all, or to errors.retry.timeout if that is longer.
+	//
+	// A partial outage that outlasts RetryFor discards good records, because they
+	// look like bad ones. To prevent that, return [Retriable] for every error that
+	// is not a record's fault, and name the bad records in RecordErrors.
 	RetryFor time.Duration
 	// MaxBackoff limits the time between two tries after retriable errors,
 	// which starts at 100 ms (10 ms with RetryFor) and doubles. The default is 10 s.

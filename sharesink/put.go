@@ -141,7 +141,7 @@ func (r *runner) resultOf(op string, v verdict) (res result) {
 	}
 	if len(v.retry) > 0 {
 		res.Failure = &scheduler.Failure{Op: op, Err: v.errOf(v.retry)}
-		res.Retriable = !v.wasFatal
+		res.Retriable = !v.wasFatal || r.cfg.searchesForever()
 	}
 	if len(v.reject) > 0 {
 		// RecordErrors fall under OnFatal only if there is no dead-letter topic to take their records.

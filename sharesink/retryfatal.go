@@ -50,7 +50,7 @@ func (r *runner) logFatalRetry(op string, recs []*shareconsumer.Record, err erro
 		keyvals = append(keyvals, "stack", string(stack))
 	}
 	advice := "fix the cause or set a dead-letter topic"
-	if r.cfg.searchesForPoison() {
+	if r.cfg.searchesForPoison() && !r.cfg.searchesForever() {
 		advice = "it discards those that keep failing while others succeed"
 	}
 	r.w.log.Log(kgo.LogLevelError, "sink is retrying records after a fatal error; "+advice+"; each restart counts toward their delivery limit", keyvals...)

@@ -226,7 +226,7 @@ func naming(errOf func(n int) error) putFunc {
 }
 
 func TestNamedRecordsAreDiscardedImmediatelyAndLogged(t *testing.T) {
-	for _, retryFor := range []time.Duration{0, time.Minute} {
+	for _, retryFor := range []time.Duration{0, time.Minute, parsedRetryFor(t, "-1")} {
 		t.Run(fmt.Sprint("RetryFor ", retryFor), func(t *testing.T) {
 			eachTolerant(t, 2, func(s *tolerant) {
 				s.cfg.RetryFor = retryFor
