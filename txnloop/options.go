@@ -159,7 +159,7 @@ func DeadLetterDropped() Opt { return opt(func(c *config) { c.findsDropped = tru
 
 // RetryFor sets how long a record may fail while others succeed, before it is dead-lettered. The
 // default is one minute. The record is retried forever if its error is [Retriable], or if no other
-// record succeeds, so a complete outage causes no dead letters.
+// record succeeds, as in a complete outage. A partial outage that outlasts RetryFor dead-letters good records.
 //
 // In a consumer group, a failing key waits only once. Suppose ten records have the key of a customer
 // whose endpoint is gone. The first is dead-lettered after RetryFor, and the other nine after only a
