@@ -51,7 +51,7 @@ func Timeout(d time.Duration) RelayOpt { return relayOpt(func(c *relayConfig) { 
 
 // ProducerOpts sets kgo's options for the records, such as compression, the partitioner and
 // kgo.ProducerBatchMaxBytes. The options that producer.New rejects are rejected here too. The default
-// kgo.ProducerLinger is 10 ms.
+// kgo.ProducerLinger is 10 ms. The relay ignores kgo.ManualFlushing, because it decides when to flush.
 func ProducerOpts(opts ...kgo.ProducerOpt) RelayOpt {
 	opts = slices.Clone(opts)
 	return relayOpt(func(c *relayConfig) { c.producerOpts = append(c.producerOpts, opts...) })

@@ -23,7 +23,8 @@ import (
 //  1. Select the lowest IDs, and never give up on an ID without proof. Row 7 may commit after row 8 was
 //     sent, and a plain cursor would have passed it. See floor.go.
 //  2. Commit the rows and their receipt together, and only then delete. A crash after an early deletion
-//     would lose the rows, and a crash before a separate receipt would duplicate them.
+//     would lose the rows, and a crash before a separate receipt would duplicate them. If Produce rejects a row
+//     that the receipt lists, fail the transaction, or the row would be deleted unsent.
 //  3. To recover: read the state, Initialize, commit a start record, read the receipts up to that
 //     record, and delete their rows. If the receipts were read earlier, a predecessor's last commit
 //     could become visible afterward, and its rows would be sent again.

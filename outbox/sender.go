@@ -50,6 +50,7 @@ func (r *Relay) newSender() (*sender, error) {
 		s.close()
 		return nil, err
 	}
+	s.writer.RequireAllRecords() // rule 2 in relay.go
 	return s, nil
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -207,4 +208,51 @@ func TestFailedTopicIsBlamedAloneAndRecoveryFindsNoReceipt(t *testing.T) {
 			})
 		}
 	}
+}
+
+// restartWith replaces the sender with one that has further options.
+func (k *senderKit) restartWith(opts ...kgo.ProducerOpt) {
+	k.sender.close()
+	ProducerOpts(opts...).apply(&k.relay.cfg)
+	k.start()
+}
+
+// committedRows returns how many records a consumer reads from "t". The first batch has one for each broker.
+func (k *senderKit) committedRows() int {
+	records, err := k.cluster.ReadCommitted(k.Ctx(), "t")
+	require.NoError(k, err)
+	return len(records)
+}
+
+func TestBatchThatExceedsTheBufferIsSentDespiteManualFlushing(t *testing.T) {
+	type wrapped struct{ kgo.ProducerOpt }
+	for kind, option := range map[string]kgo.ProducerOpt{"plain": kgo.ManualFlushing(), "wrapped": wrapped{kgo.ManualFlushing()}} {
+		for name, send := range sendFuncs {
+			withSender(t, name+" with the "+kind+" option", 3, func(k *senderKit) {
+				k.restartWith(option, kgo.MaxBufferedRecords(2))
+				stored := k.at
+				require.NoError(k, k.send(send, k.rows("t", 3)))
+				require.Len(k, k.recoverFrom(stored), 3)
+				require.Equal(k, 3+3, k.committedRows())
+			})
+		}
+	}
+}
+
+func TestNoReceiptListsARowThatProduceRejected(t *testing.T) {
+	withSender(t, "a batch fails", 3, func(k *senderKit) {
+		stored := k.at
+		require.NoError(k, k.sender.rows.Close(k.Ctx()))
+		require.ErrorIs(k, k.send((*sender).send, k.rows("t", 3)), txnsession.ErrClosed)
+		require.Empty(k, k.recoverFrom(stored))
+	})
+	withSender(t, "a sifted batch commits the other rows", 3, func(k *senderKit) {
+		k.restartWith(kgo.MaxBufferedBytes(1000))
+		stored := k.at
+		rows := k.rows("t", 3)
+		rows[1].record.Value = make([]byte, 2000)
+		require.NoError(k, k.send((*sender).sift, rows))
+		require.Equal(k, []rowID{rows[0].rowID, rows[2].rowID}, k.recoverFrom(stored))
+		require.Equal(k, 3+2, k.committedRows())
+	})
 }

@@ -63,6 +63,10 @@ func init() {
 				if _, err := s.commit(ctx, &kgo.Record{Key: []byte(startKey)}, rows); err != nil { return at, err }
 				if err := s.session.Begin(ctx); err != nil { return at, err }
 				offset, err := s.commit(ctx, &kgo.Record{Key: []byte(at.box), Value: value}, nil)`}),
+		relayMutant("relay/commits-a-receipt-for-a-row-that-produce-rejected", "^TestNoReceiptListsARowThatProduceRejected$",
+			Edit{"internal/txn/writer/rejected.go", "!w.requiresAllRecords || w.sieve != nil", "true"}).in("outbox"),
+		relayMutant("relay/obeys-manual-flushing", "^TestBatchThatExceedsTheBufferIsSentDespiteManualFlushing$",
+			Edit{"internal/txn/writer/rejected.go", " && !w.requiresAllRecords", ""}).in("outbox"),
 
 		// Rule 3: to recover, read the receipts up to a start record.
 		relayMutant("relay/reads-only-the-receipts-from-before-the-fencing", "^TestCommitJustBeforeTheFenceIsRecovered$",

@@ -60,7 +60,8 @@
 // promise before it commits, turns this off: see skiprejected.go.
 //
 // A record that is not accepted, because the buffer is full, its producer is closed or no transaction is
-// open to it, fails the transaction only if nothing else can report it: see rejected.go.
+// open to it, fails the transaction only if nothing else can report it, or if the session is that of a relay,
+// loop or sink: see rejected.go.
 //
 // # Locks
 //

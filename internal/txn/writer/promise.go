@@ -210,7 +210,7 @@ func (w *Writer) unlockAndSlowDown(ctx context.Context, block bool) {
 	}
 	caughtUp := w.promisesCaughtUp
 	promise := w.promisesBegun.Load()
-	block = block && !w.opts.ManualFlushing
+	block = block && !w.flushesManually()
 	w.unlockAndSend()
 	grace := time.NewTimer(promiseGrace)
 	defer grace.Stop()

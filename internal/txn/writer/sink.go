@@ -66,7 +66,7 @@ func (s *sink) send() {
 	if s.encoding != nil || len(s.inflight) >= w.opts.MaxInflight || len(s.partitions) == 0 {
 		return
 	}
-	if w.opts.ManualFlushing && w.flushes == 0 && w.syncProduces == 0 {
+	if w.flushesManually() && w.flushes == 0 && w.syncProduces == 0 {
 		return
 	}
 	if w.tx != nil {

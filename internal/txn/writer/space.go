@@ -53,7 +53,7 @@ func (w *Writer) takeSpace(ctx context.Context, tx *transaction, rec *promisedRe
 		w.space.bytes += rec.size
 		return nil
 	}
-	if !block || w.opts.ManualFlushing {
+	if !block || w.flushesManually() {
 		return kgo.ErrMaxBuffered
 	}
 	wt := &waiter{tx: tx, rec: *rec, promise: w.promisesBegun.Load(), done: make(chan struct{})}
