@@ -32,6 +32,19 @@ func TestProducedRecordAndItsBytesCanBeReused(t *testing.T) {
 	})
 }
 
+// New rejects kgo.ManualFlushing by its name, which a wrapper hides.
+func TestWrappedManualFlushingLosesNoOutput(t *testing.T) {
+	type wrapped struct{ kgo.ProducerOpt }
+	on(t, []setup{cooperative, withClaims}, 1, func(k *kit) {
+		k.produce(10)
+		k.run(txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+			tx.Produce(ctx, &kgo.Record{Topic: k.out, Value: r.Value}, func(*kgo.Record, error) {})
+			return nil
+		}), txnloop.ProducerOpts(wrapped{kgo.ManualFlushing()}, kgo.MaxBufferedRecords(2)))
+		k.finished()
+	})
+}
+
 func TestPromiseGetsTheCallersRecordWithItsOffset(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		k.produce(3)

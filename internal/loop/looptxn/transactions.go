@@ -158,6 +158,8 @@ func (t *Transactions) takeID(ctx context.Context, turn int) (err error) {
 		if err != nil {
 			return err
 		}
+		w, _ := writer.For(t.producers[t.turn].TransactionSession(), nil) // only options can conflict
+		w.RequireAllRecords()
 		session := door.Of(t.producers[t.turn].TransactionSession())
 		session.SetManaged()
 		if t.cfg.ForLoop {
