@@ -99,6 +99,10 @@ func TestStartOffsetIsResolvedAndCommitted(t *testing.T) {
 			require.NoError(k, k.raw.ProduceSync(k.Context(), r).FirstErr())
 		}
 		k.deleteRecordsBefore(2)
+		lookbackStart := int64(7)
+		if k.kafka != nil && !k.kafka.Has(kafkatest.MaxTimestamp) {
+			lookbackStart = 10 // it is measured from the current time
+		}
 		from, at := kgo.ConsumeStartOffset, kgo.NewOffset()
 		cases := map[string]struct {
 			opt  kgo.Opt
@@ -114,15 +118,12 @@ func TestStartOffsetIsResolvedAndCommitted(t *testing.T) {
 			"exact-relative":    {from(at.At(4).Relative(2)), 6},
 			"timestamp":         {from(at.AfterMilli(first.Add(330 * time.Second).UnixMilli())), 6},
 			"future-timestamp":  {from(at.AfterMilli(first.Add(2 * time.Hour).UnixMilli())), 10},
-			"lookback":          {from(kgo.LookbackOffset(150 * time.Second)), 7},
+			"lookback":          {from(kgo.LookbackOffset(150 * time.Second)), lookbackStart},
 			"reset-offset-only": {kgo.ConsumeResetOffset(at.AtEnd()), 10},
 			"adjusted": {kgo.AdjustFetchOffsetsFn(func(_ context.Context, offsets map[string]map[int32]kgo.Offset) (map[string]map[int32]kgo.Offset, error) {
 				offsets[k.in][0] = at.AtEnd().Relative(-2)
 				return offsets, nil
 			}), 8},
-		}
-		if k.kafka != nil && !k.kafka.Has(kafkatest.MaxTimestamp) {
-			delete(cases, "lookback") // it is then measured from the current time
 		}
 		group, processes := k.group, make(map[string]*process)
 		for name, c := range cases {
@@ -187,11 +188,7 @@ func TestStartTimeIsFoundIfTheLeadersLookupFindsNothing(t *testing.T) {
 // In each case, the leaders find no offset for the start time, and each partition has a record that is recent enough.
 func TestAStartTimeSkipsNoRecordIfTheSearchForItIsHindered(t *testing.T) {
 	const partitions = 20 // more than are searched at a time
-	isMaxTimestamp := func(r faultnet.Request) bool {
-		req, _ := r.Decode()
-		return req.(*kmsg.ListOffsetsRequest).Topics[0].Partitions[0].Timestamp == -3
-	}
-	beforeKafka3 := faultnet.Fault{
+	noMaxTimestamp := faultnet.Fault{
 		Key: int16(kmsg.ListOffsets), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Answer, Code: kerr.UnsupportedVersion.Code, Match: isMaxTimestamp,
 	}
 	slowFetches := faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Times: 2, Action: faultnet.Delay, Delay: 4 * time.Second}
@@ -201,8 +198,8 @@ func TestAStartTimeSkipsNoRecordIfTheSearchForItIsHindered(t *testing.T) {
 	}{
 		"the last record is old":           {endsWithOld: true},
 		"the scans time out":               {faults: []faultnet.Fault{slowFetches}},
-		"no highest timestamp":             {faults: []faultnet.Fault{beforeKafka3}},
-		"the last batch cannot be fetched": {faults: []faultnet.Fault{beforeKafka3, slowFetches}},
+		"no highest timestamp":             {faults: []faultnet.Fault{noMaxTimestamp}},
+		"the last batch cannot be fetched": {faults: []faultnet.Fault{noMaxTimestamp, slowFetches}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			on(t, []setup{cooperative}, partitions, func(k *kit) {

@@ -37,7 +37,7 @@ const (
 const (
 	Latest       = -1 // the high watermark, or with ReadCommitted the last stable offset
 	Earliest     = -2 // the start offset
-	MaxTimestamp = -3 // the record with the highest timestamp
+	MaxTimestamp = -3 // the record with the highest timestamp; before v7, the oldest record
 )
 
 // ListOffsets requests each partition's first offset that is no older than timestamp.

@@ -32,7 +32,7 @@ func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partiti
 		maps.Copy(all, found)
 		maps.DeleteFunc(timestamps, func(key partitionKey, t int64) bool {
 			_, ok := found[key]
-			return ok || t == request.MaxTimestamp // brokers before Kafka 3.0 reject it
+			return ok || t == request.MaxTimestamp // some brokers never list it
 		})
 		if len(timestamps) == 0 {
 			break
@@ -52,6 +52,10 @@ func (ms *membership) isolationLevel() int8 {
 	return level
 }
 
+// maxTimestampVersion is the first version of ListOffsets that knows [request.MaxTimestamp]. In an earlier one, a broker
+// takes it for an ordinary time, and returns its oldest record without an error.
+const maxTimestampVersion = 7
+
 // listOffsets sends ListOffsets to the leaders. It returns what it has found, and one of the errors.
 func (ms *membership) listOffsets(ctx context.Context, isolationLevel int8, timestamps map[partitionKey]int64) (found map[partitionKey]listed, err error) {
 	byTopic := make(map[string][]int32)
@@ -69,12 +73,15 @@ func (ms *membership) listOffsets(ctx context.Context, isolationLevel int8, time
 			}
 			continue
 		}
-		for _, t := range shard.Resp.(*kmsg.ListOffsetsResponse).Topics {
+		resp := shard.Resp.(*kmsg.ListOffsetsResponse)
+		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
+				key := partitionKey{t.Topic, p.Partition}
+				isSupported := timestamps[key] != request.MaxTimestamp || resp.Version >= maxTimestampVersion
 				if p.ErrorCode != 0 {
 					err = partitionErr(t.Topic, p.Partition, kerr.ErrorForCode(p.ErrorCode))
-				} else {
-					found[partitionKey{t.Topic, p.Partition}] = listed{offset: p.Offset, timestamp: p.Timestamp, leaderEpoch: p.LeaderEpoch}
+				} else if isSupported {
+					found[key] = listed{offset: p.Offset, timestamp: p.Timestamp, leaderEpoch: p.LeaderEpoch}
 				}
 			}
 		}
