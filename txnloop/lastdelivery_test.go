@@ -153,7 +153,7 @@ func TestLastDeliveriesThatTheClaimLogHasForgottenAreReported(t *testing.T) {
 		require.NoError(k, stalled.commit(1))
 		stalled.trim()
 		p.net.UpAll()
-		require.ErrorContains(k, p.awaitFailure("last delivery").Err, "offsets 0 to 2 of partition 0")
+		require.ErrorContains(k, p.awaitFailure("last delivery").Err, "offsets 0-2 of partition 0")
 		require.NoError(k, p.stop())
 		require.Equal(k, []int{1}, k.read(k.out))
 		require.Empty(k, k.read(k.letters))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -14,33 +15,58 @@ func CompareRecords(a, b *kgo.Record) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.Offset, b.Offset))
 }
 
-// maxOffsetRanges is how many ranges of offsets an error lists.
-const maxOffsetRanges = 10
-
-// listOffsets returns a text with the partitions and offsets of records, so that a user can read them again.
-func listOffsets(recs []*kgo.Record) string {
-	rest := slices.SortedFunc(slices.Values(recs), CompareRecords)
-	var ranges []string
-	for len(rest) > 0 {
-		if len(ranges) == maxOffsetRanges {
-			return strings.Join(ranges, "; ") + "; and more"
-		}
-		n := 1
-		for n < len(rest) && areConsecutive(rest[n-1], rest[n]) {
-			n++
-		}
-		first, last := rest[0], rest[n-1]
-		rest = rest[n:]
-		offsets := fmt.Sprintf("offset %d", first.Offset)
-		if last != first {
-			offsets = fmt.Sprintf("offsets %d to %d", first.Offset, last.Offset)
-		}
-		ranges = append(ranges, fmt.Sprintf("%s of partition %d of topic %q", offsets, first.Partition, first.Topic))
-	}
-	return strings.Join(ranges, "; ")
+// PartitionOffsets names some records of one partition.
+type PartitionOffsets struct {
+	Topic     string
+	Partition int32
+	offsets   []int64 // in ascending order
 }
 
-// areConsecutive reports whether b has the offset after that of a, in the same partition.
-func areConsecutive(a, b *kgo.Record) bool {
-	return b.Topic == a.Topic && b.Partition == a.Partition && b.Offset == a.Offset+1
+// OffsetsByPartition groups the offsets of records, in the order of [CompareRecords].
+func OffsetsByPartition(recs []*kgo.Record) []PartitionOffsets {
+	var all []PartitionOffsets
+	var current *PartitionOffsets
+	for _, r := range slices.SortedFunc(slices.Values(recs), CompareRecords) {
+		isSamePartition := current != nil && current.Topic == r.Topic && current.Partition == r.Partition
+		if !isSamePartition {
+			all = append(all, PartitionOffsets{Topic: r.Topic, Partition: r.Partition})
+			current = &all[len(all)-1]
+		}
+		current.offsets = append(current.offsets, r.Offset)
+	}
+	return all
+}
+
+// Ranges returns every offset, as in "3,7-9".
+func (p PartitionOffsets) Ranges() string {
+	offsets := p.offsets
+	var text []byte
+	for i, offset := range offsets {
+		continuesRange := i > 0 && offsets[i-1] == offset-1
+		endsRange := i == len(offsets)-1 || offsets[i+1] != offset+1
+		switch {
+		case continuesRange && !endsRange:
+			continue
+		case continuesRange:
+			text = append(text, '-')
+		case i > 0:
+			text = append(text, ',')
+		}
+		text = strconv.AppendInt(text, offset, 10)
+	}
+	return string(text)
+}
+
+// listOffsets returns a text with the partitions and offsets of records, so that a user can read them again. It omits
+// none, however many there are, because nothing else leads back to a record that a share group has dropped.
+func listOffsets(recs []*kgo.Record) string {
+	var texts []string
+	for _, p := range OffsetsByPartition(recs) {
+		noun := "offsets"
+		if len(p.offsets) == 1 {
+			noun = "offset"
+		}
+		texts = append(texts, fmt.Sprintf("%s %s of partition %d of topic %q", noun, p.Ranges(), p.Partition, p.Topic))
+	}
+	return strings.Join(texts, "; ")
 }
