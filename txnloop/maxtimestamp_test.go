@@ -27,6 +27,7 @@ func listsOldestAsNewest(oldest time.Time) faultnet.Fault {
 		Edit: func(req kmsg.Request, resp kmsg.Response) {
 			if req.GetVersion() < 7 {
 				p := &resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0]
+				p.ErrorCode = 0
 				p.Offset = 0
 				p.Timestamp = oldest.UnixMilli()
 			}
