@@ -72,18 +72,73 @@ func TestCommitsThatWriteAChangelogAreSpaced(t *testing.T) {
 	}
 }
 
-func TestOnlyACommitThatFollowsAnotherWaits(t *testing.T) {
+// noWait is more than a commit takes that does not wait for a marker.
+const noWait = 20 * time.Millisecond
+
+// request writes records to a partition, and returns how long the loop takes to commit them.
+func (w *worker) request(partition int32, keys ...string) time.Duration {
+	w.k.Helper()
+	total := w.Stats().Records + int64(len(keys))
+	w.k.write(partition, keys...)
+	return w.timeToCommit(total)
+}
+
+// spendMarkers sends one request after another until one waits. It returns how many markers the partition had saved.
+func (w *worker) spendMarkers(partition int32) (saved int) {
+	w.k.Helper()
+	began := time.Now()
+	requests := 1 // includes the one that waits
+	for w.request(partition, "a", "b") < noWait {
+		requests++
+		require.Less(w.k, requests, 1000, "sustained traffic must wait")
+	}
+	earnedMeanwhile := int(time.Since(began) / (100 * time.Millisecond))
+	return requests - earnedMeanwhile
+}
+
+func TestAPartitionSavesUpToAMinuteOfMarkers(t *testing.T) {
+	for quiet, want := range map[time.Duration]int{0: 0, 5 * time.Second: 50, 2 * time.Minute: 600} {
+		t.Run(quiet.String(), func(t *testing.T) {
+			withTable(t, func(k *kit) {
+				w := k.start(newTable()).restores(2)
+				require.Less(k, w.request(0, "a"), noWait, "the first commit")
+				pass(quiet)
+				require.InDelta(k, want, w.spendMarkers(0), 1)
+			})
+		})
+	}
+}
+
+func TestACommitWaitsOnlyIfAPartitionThatItWritesHasNoMarker(t *testing.T) {
 	withTable(t, func(k *kit) {
 		w := k.start(newTable()).restores(2)
 		pass(time.Second)
+		w.spendMarkers(0)
+		require.InDelta(k, 90*time.Millisecond, w.request(0, "a"), float64(15*time.Millisecond), "sustained traffic")
+		require.Less(k, w.request(1, "c"), noWait, "another partition")
+
+		total := w.Stats().Records + 2
 		k.write(0, "a")
-		require.Less(k, w.timeToCommit(1), 20*time.Millisecond, "the first after a quiet time")
-		k.write(0, "a")
-		require.InDelta(k, 90*time.Millisecond, w.timeToCommit(2), float64(15*time.Millisecond))
+		k.write(1, "c")
+		require.Greater(k, w.timeToCommit(total), noWait, "both partitions")
+
 		k.write(0, "a")
 		pass(15 * time.Millisecond)
 		w.cancel()
-		require.Less(k, w.timeToCommit(3), 20*time.Millisecond, "a drain")
+		require.Less(k, w.timeToCommit(total+1), noWait, "a drain")
+	})
+}
+
+func TestCommitsThatCouldNotWaitLeaveNoDebt(t *testing.T) {
+	withTable(t, func(k *kit) {
+		w := k.start(newTable(), txnloop.MaxBufferedBytes(8<<10)).restores(2)
+		for i := range 100 {
+			k.write(0, fmt.Sprintf("%d=%01000d", i, i))
+		}
+		require.Less(k, w.timeToCommit(100), time.Second)
+		require.Greater(k, w.Stats().Transactions, int64(15), "the full buffer has forced commits")
+		pass(100 * time.Millisecond)
+		require.Less(k, w.request(0, "a"), noWait)
 	})
 }
 
@@ -159,10 +214,12 @@ func TestACommitThatEmptiesAFullBufferDoesNotWait(t *testing.T) {
 			k.write(0, fmt.Sprintf("%d=%01000d", i, i))
 		}
 		pass(5 * time.Second)
-		k.write(1, "other")
-		w.timeToCommit(1)
+		w.spendMarkers(1)
+		committed := w.Stats().Records
+		k.write(1, "other") // the next commit writes a partition that has no marker
+		synctest.Wait()
 		close(release)
-		require.Less(k, w.timeToCommit(2), 20*time.Millisecond)
+		require.Less(k, w.timeToCommit(committed+2), noWait)
 	})
 }
 

@@ -128,9 +128,10 @@ func HandlerTimeout(d time.Duration) Opt { return opt(func(c *config) { c.handle
 // With 0, each call gets its own transaction. With [Concurrency], however, a transaction still
 // includes all calls that have finished.
 //
-// Commits that change a state.Table are spaced by 100 ms, or by d if that is less, because each leaves
-// a marker that restores must read. Under steady input, a record waits up to that much longer. A
-// rebalance, a shutdown, a retry or a full buffer ends the wait.
+// A commit that changes a state.Table leaves a marker that restores must read. So each partition earns
+// one such commit per 100 ms, or per d if that is less, and can save up to a minute's. Under sustained
+// input on a partition, a record waits up to that interval longer. A rebalance, a shutdown, a retry or
+// a full buffer ends the wait.
 func CommitEvery(d time.Duration) Opt {
 	return opt(func(c *config) { c.commitEvery = min(d, time.Minute) })
 }

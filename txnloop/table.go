@@ -65,7 +65,7 @@ func (c *config) checkTableInput(topics []string, isRegex bool) error {
 // changelog's partition, or 67 MB a day.
 const longestTableSpacing = 100 * time.Millisecond
 
-// tableSpacing returns the least time between two commits that write the changelog.
+// tableSpacing returns the least average time between the commits that write a partition of the changelog.
 func (c *config) tableSpacing() time.Duration { return min(longestTableSpacing, c.commitEvery) }
 
 // tableWritesPerCall returns how many bytes of values Each may write before it ends its call. The writes of three calls

@@ -99,7 +99,7 @@ func (s *Scheduler[R]) startCommit(c Commit[R]) {
 	for _, call := range c.Calls {
 		call.state = callCommitting
 	}
-	s.spacing.take(c.Calls, s.clock.now)
+	s.spacing.take(c.Calls, s.clock.now, s.cfg.TableSpacing)
 	s.destination.setCommit(c)
 	s.begin(opCommit, c)
 }

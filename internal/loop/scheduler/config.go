@@ -38,7 +38,7 @@ type Config[R comparable] struct {
 	FitsGaps func(Offset) bool
 	// HasTable makes partitions wait for [Restored], and adds [Keep]. Unordered must not set it.
 	HasTable bool
-	// TableSpacing, if set, is how long after a commit that writes a table the next such commit may begin: see [spacing].
+	// TableSpacing, if set, is the least average time between the commits that write a partition of a table: see [spacing].
 	TableSpacing time.Duration
 	// IsForOther, if set, reports whether a record was replayed for another group. The application never gets
 	// such a record, so it cannot serve as a probe.

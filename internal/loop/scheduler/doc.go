@@ -40,7 +40,8 @@
 //     exception is a long pause, which releases a record at most once: see locks.go.
 //  14. With a table, a partition has no call and no commit until it is restored. A call gets [Keep] before any call
 //     that has waited for it starts: see table.go.
-//  15. Commits that write a table are [Config.TableSpacing] apart, unless other work waits for them: see spacing.go.
+//  15. Commits that write a partition of a table are on average [Config.TableSpacing] apart, unless other work waits for
+//     them: see spacing.go.
 //
 // TestSimulation checks the rules by feeding a scheduler failures, late results, rebalances and unknown
 // outcomes from 10,000 seeds, and testdata has scripts of events. The simulation only models the

@@ -12,6 +12,7 @@ type partition[R comparable] struct {
 	admission partitionAdmission
 	arrivals  partitionArrivals[R]
 	quota     partitionQuota
+	spacing   partitionSpacing
 
 	brakes   brakes
 	gaps     gaps

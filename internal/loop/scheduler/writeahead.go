@@ -58,7 +58,7 @@ func (s *Scheduler[R]) startWriteAhead() {
 	}
 	s.writeAhead.begin(calls)
 	s.pending.removeAll()
-	s.spacing.take(calls, s.clock.now)
+	s.spacing.take(calls, s.clock.now, s.cfg.TableSpacing)
 	if all {
 		s.pending.unschedule()
 		s.spacing.endWaiver()

@@ -151,12 +151,20 @@ func init() {
 	const (
 		spacing               = schedulerDir + "spacing.go"
 		spacedTest, otherTest = "TestCommitsThatWriteAChangelogAreSpaced", "TestSpacingDoesNotHoldUpOtherWork"
+		savingTest            = "TestAPartitionSavesUpToAMinuteOfMarkers"
+		partitionTest         = "TestACommitWaitsOnlyIfAPartitionThatItWritesHasNoMarker"
 	)
 	register(
 		tableMutant("table/commits-whenever-it-is-idle", spacedTest, schedulerDir+"commit.go", "s.isIdle() && s.spacingAllowsCommit()", "s.isIdle()"),
 		tableMutant("table/commits-whenever-a-call-is-due", spacedTest, schedulerDir+"pending.go",
 			"s.clock.hasCome(s.pending.commitAt) && s.spacingAllowsCommit()", "s.clock.hasCome(s.pending.commitAt)"),
 		tableMutant("table/spaces-commits-that-write-nothing", spacedTest, "txnloop/invocation.go", "written > 0", "written >= 0"),
+		tableMutant("table/spacing-saves-no-markers", savingTest, spacing, "min(saved, markerSavingTime)", "min(saved, 0)"),
+		tableMutant("table/spacing-saves-without-a-limit", savingTest, spacing, "min(saved, markerSavingTime)", "min(saved, time.Hour)"),
+		tableMutant("table/spacing-starts-with-savings", savingTest, spacing, "ps.nextMarkerAt.IsZero()", "false"),
+		tableMutant("table/spacing-spends-a-marker-per-record", savingTest, spacing, "ps.lastTxn == txn", "false"),
+		tableMutant("table/spacing-waits-for-unwritten-partitions", partitionTest, spacing, "p.spacing.waiting > 0", "true"),
+		tableMutant("table/spacing-leaves-a-debt", "TestCommitsThatCouldNotWaitLeaveNoDebt", spacing, "saved = max(saved, 0)", ""),
 		tableMutant("table/spacing-holds-up-retries", otherTest, spacing, "|| sp.isWaived ", ""),
 		tableMutant("table/spacing-holds-up-a-full-buffer", "TestACommitThatEmptiesAFullBufferDoesNotWait", spacing, " || s.waitsForBuffer()", ""),
 		tableMutant("table/each-writes-without-a-limit", "TestEachEndsItsCallOnceItsWritesTakeAQuarterOfTheBuffer", "txnloop/each.go", " || tx.hasWrittenEnough()", ""),
