@@ -25,13 +25,14 @@ func TestAnUnfitChangelogFailsRunBeforeAnythingIsWritten(t *testing.T) {
 		configs []string // nil if it is missing
 		opts    []state.Opt
 		grows   bool
+		deletes bool
 	}{
 		{want: "create it with Table.CreateChangelog"},
-		{want: `set it to "compact"`, configs: []string{"cleanup.policy=delete"}},
-		{want: `set it to "compact"`, configs: []string{both}},
+		{want: `set it to "compact"`, configs: []string{"cleanup.policy=delete"}, deletes: true},
+		{want: `set it to "compact"`, configs: []string{both}, deletes: true},
 		{want: "it has 3 partitions, but the input \"t\" has 2", configs: []string{compact}, grows: true},
-		{want: "retention.bytes is 1000", configs: []string{both, "retention.bytes=1000"}, opts: expiry},
-		{want: "twice that time", configs: []string{both, "retention.ms=7000000"}, opts: expiry},
+		{want: "retention.bytes is 1000", configs: []string{both, "retention.bytes=1000"}, opts: expiry, deletes: true},
+		{want: "twice that time", configs: []string{both, "retention.ms=7000000"}, opts: expiry, deletes: true},
 		{want: "CreateTime", configs: []string{both, "message.timestamp.type=LogAppendTime"}, opts: expiry},
 	} {
 		inBubble(t, func(k *kit) {
@@ -43,7 +44,9 @@ func TestAnUnfitChangelogFailsRunBeforeAnythingIsWritten(t *testing.T) {
 				require.ErrorContains(k, newTable(c.opts...).CreateChangelog(k.Ctx(), k.Client(), k.Topic), c.want)
 			}
 			k.write(0, "a")
-			require.ErrorContains(k, k.start(newTable(c.opts...)).failure(), c.want)
+			err := k.start(newTable(c.opts...)).failure()
+			require.ErrorContains(k, err, c.want)
+			require.Equal(k, c.deletes, strings.Contains(err.Error(), "values may already be lost"), "%v", err)
 			require.Zero(k, k.Requests(kmsg.JoinGroup)+k.Requests(kmsg.OffsetCommit)+k.Requests(kmsg.Produce))
 		})
 	}

@@ -159,6 +159,10 @@ func limitOf(configs map[string]string, name string) int64 {
 	return limit
 }
 
+// mayBeLost ends each error about retention. Without it, a user would take the corrected setting for a complete repair.
+const mayBeLost = "; if the table has been in use, values may already be lost, and correcting the setting does not bring them back " +
+	`(see "When retention has deleted values" in docs/reference/state.md)`
+
 // checkConfigs returns a defectError if the changelog's configs could lose values that the table still needs.
 func (t Topics) checkConfigs(configs map[string]string) error {
 	policy := configs[cleanupPolicy]
@@ -166,11 +170,12 @@ func (t Topics) checkConfigs(configs map[string]string) error {
 	deletesByAge := millis >= 0
 	switch {
 	case !strings.Contains(policy, "compact"), t.Lifetime == 0 && deletesByAge:
-		return t.defectf("its %s is %q, so retention would delete values: set it to %q", cleanupPolicy, policy, t.recommendedConfigs()[cleanupPolicy])
+		return t.defectf("its %s is %q, so retention would delete values: set it to %q"+mayBeLost, cleanupPolicy, policy, t.recommendedConfigs()[cleanupPolicy])
 	case limitOf(configs, retentionBytes) >= 0:
-		return t.defectf("its %s is %s, so retention would delete values: set it to -1", retentionBytes, configs[retentionBytes])
+		return t.defectf("its %s is %s, so retention would delete values: set it to -1"+mayBeLost, retentionBytes, configs[retentionBytes])
 	case deletesByAge && millis < t.leastRetentionMillis():
-		return t.defectf("its %s is %d, but ExpireAfter(%v) needs at least twice that time: set it to %s", retentionMs, millis, t.Lifetime, t.recommendedConfigs()[retentionMs])
+		return t.defectf("its %s is %d, but ExpireAfter(%v) needs at least twice that time: set it to %s"+mayBeLost,
+			retentionMs, millis, t.Lifetime, t.recommendedConfigs()[retentionMs])
 	case t.Lifetime > 0 && configs[timestampType] == "LogAppendTime":
 		return t.defectf("ExpireAfter needs the records' own timestamps: set %s to CreateTime", timestampType)
 	}
