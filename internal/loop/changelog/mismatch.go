@@ -27,7 +27,7 @@ const (
 	remedyRebuild = toRebuild + orAccept
 	// The old group would apply each replayed dead letter twice: once as the original, and once as the copy that is tagged for it.
 	toRebuild = "to rebuild the table, run the loop with a new group and a new changelog, " +
-		`which needs all of the input and repeats all output (see "Rebuild a table" in docs/state.md)`
+		`which repeats all output, and needs an input that is whole and has never gained partitions (see "Rebuild a table" in docs/state.md)`
 	remedyReset = "to continue where the table is, reset this partition's offset to %d if the input still has it, " +
 		"which repeats any output of later records (\"ktxn check --changelog\" lists all partitions)" + orAccept
 	remedyResetAndAccept = "to continue where the table is, reset this partition's offset to %d, and start once with state.AcceptOffsets"
