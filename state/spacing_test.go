@@ -75,6 +75,15 @@ func TestCommitsThatWriteAChangelogAreSpaced(t *testing.T) {
 // noWait is more than a commit takes that does not wait for a marker.
 const noWait = 20 * time.Millisecond
 
+// settle waits until both partitions are being fetched. The one that is restored later can miss a fetch that is
+// already waiting at its broker, which delays its first record by up to half a second.
+func (w *worker) settle() *worker {
+	w.k.Helper()
+	w.restores(2)
+	pass(time.Second)
+	return w
+}
+
 // request writes records to a partition, and returns how long the loop takes to commit them.
 func (w *worker) request(partition int32, keys ...string) time.Duration {
 	w.k.Helper()
@@ -100,7 +109,7 @@ func TestAPartitionSavesUpToAMinuteOfMarkers(t *testing.T) {
 	for quiet, want := range map[time.Duration]int{0: 0, 5 * time.Second: 50, 2 * time.Minute: 600} {
 		t.Run(quiet.String(), func(t *testing.T) {
 			withTable(t, func(k *kit) {
-				w := k.start(newTable()).restores(2)
+				w := k.start(newTable()).settle()
 				require.Less(k, w.request(0, "a"), noWait, "the first commit")
 				pass(quiet)
 				require.InDelta(k, want, w.spendMarkers(0), 1)
@@ -111,8 +120,7 @@ func TestAPartitionSavesUpToAMinuteOfMarkers(t *testing.T) {
 
 func TestACommitWaitsOnlyIfAPartitionThatItWritesHasNoMarker(t *testing.T) {
 	withTable(t, func(k *kit) {
-		w := k.start(newTable()).restores(2)
-		pass(time.Second)
+		w := k.start(newTable()).settle()
 		w.spendMarkers(0)
 		require.InDelta(k, 90*time.Millisecond, w.request(0, "a"), float64(15*time.Millisecond), "sustained traffic")
 		require.Less(k, w.request(1, "c"), noWait, "another partition")
@@ -131,7 +139,7 @@ func TestACommitWaitsOnlyIfAPartitionThatItWritesHasNoMarker(t *testing.T) {
 
 func TestCommitsThatCouldNotWaitLeaveNoDebt(t *testing.T) {
 	withTable(t, func(k *kit) {
-		w := k.start(newTable(), txnloop.MaxBufferedBytes(8<<10)).restores(2)
+		w := k.start(newTable(), txnloop.MaxBufferedBytes(8<<10)).settle()
 		for i := range 100 {
 			k.write(0, fmt.Sprintf("%d=%01000d", i, i))
 		}
