@@ -11,8 +11,8 @@ import (
 // MaxBytes, kfake returns the batches of the partition that it is reading without their aborted transactions
 // (TestKfakeOmitsAbortedTransactionsAtMaxBytes). The consumer would take the aborted records for committed ones.
 //
-// That partition is the last of its topic. It can be in any topic, because kfake reads the partitions of a fetch
-// session in random order. The size of the response does not tell whether it has reached MaxBytes, because kfake
+// That partition is the last of its topic. It can be in any topic, because the order of a fetch session can
+// return to an earlier topic. The size of the response does not tell whether it has reached MaxBytes, because kfake
 // also counts batches that it leaves out.
 func (c *conn) restoreAborted(resp *kmsg.FetchResponse) error {
 	for _, rt := range resp.Topics {

@@ -24,6 +24,7 @@ type node struct {
 	admin *adminConn
 
 	fetchQuotas sync.Map // *fetchQuota by client ID
+	fetchOrders fetchOrders
 
 	mu       sync.Mutex
 	front    net.Listener // nil while the node is down

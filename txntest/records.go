@@ -145,7 +145,7 @@ func batchSum(batch []byte) uint32 {
 // handleFetch marks the batches of topics with LogAppendTime, which kfake does not do.
 // Readers then use the time of the batch, set by applyTopicRules, instead of that of
 // each record. It also restores aborted transactions, shows compaction, delays the
-// errors for deleted topics, and enforces quotas.
+// errors for deleted topics, enforces quotas, and rotates the partitions of a session.
 func handleFetch(c *conn, r *request) (kmsg.Response, action) {
 	if r.decode() != nil {
 		return nil, hangup
@@ -155,7 +155,8 @@ func handleFetch(c *conn, r *request) (kmsg.Response, action) {
 	isReadCommitted := req.IsolationLevel == 1
 	hasDeletedTopic := c.cluster.topicDeleted.Load()
 	needsCorrection := isReadCommitted || hasDeletedTopic || c.cluster.logAppendTime.Load() || c.cluster.cleaner.hasCompacted()
-	if quota == nil && !needsCorrection {
+	order := c.node.fetchOrders.arrange(req)
+	if quota == nil && !needsCorrection && !usesFetchSession(req) {
 		return nil, pass
 	}
 	req.MaxBytes = quota.maxBytes(req.MaxBytes)
@@ -174,6 +175,7 @@ func handleFetch(c *conn, r *request) (kmsg.Response, action) {
 	if millis := quota.charge(c.cluster.clock.now(), resp); millis > 0 {
 		resp.ThrottleMillis, resp.Topics = millis, nil
 	}
+	c.node.fetchOrders.advance(order, req, resp)
 	if !c.cluster.logAppendTime.Load() {
 		return resp, respond
 	}
