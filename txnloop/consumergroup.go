@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
@@ -186,25 +187,41 @@ func matchesAny(patterns []string, topic string) bool {
 	})
 }
 
-// checkBroker rejects a cluster that would commit the offsets of a member that has lost its partitions.
-func (g *consumerGroup) checkBroker(ctx context.Context) error {
+// checkBroker rejects a cluster that would commit the offsets of a member that has lost its partitions. It returns the
+// options that a member's client needs on this cluster.
+func (g *consumerGroup) checkBroker(ctx context.Context) ([]kgo.Opt, error) {
 	const withGeneration = 3 // the first such version of TxnOffsetCommit
 	res := g.l.tc.Lookup().Do(ctx, query.APIVersionsCall(transport.AnyNode()))
 	if res.Err != nil {
-		return res.Err
+		return nil, res.Err
 	}
-	for _, k := range res.Resp.(*kmsg.ApiVersionsResponse).ApiKeys {
-		if k.ApiKey == int16(kmsg.TxnOffsetCommit) && k.MaxVersion < withGeneration {
-			return fmt.Errorf("a consumer group is exactly once from Kafka 2.5 on (KIP-447): %w", kerr.UnsupportedVersion)
-		}
+	versions := kversion.FromApiVersionsResponse(res.Resp.(*kmsg.ApiVersionsResponse))
+	if v, ok := versions.LookupMaxKeyVersion(int16(kmsg.TxnOffsetCommit)); ok && v < withGeneration {
+		return nil, fmt.Errorf("a consumer group is exactly once from Kafka 2.5 on (KIP-447): %w", kerr.UnsupportedVersion)
 	}
-	return nil
+	if !hasFairFetchSessions(versions) {
+		return []kgo.Opt{kgo.DisableFetchSessions()}, nil
+	}
+	return nil, nil
+}
+
+// hasFairFetchSessions reports whether a broker has one of two APIs that came with Kafka 3.0. One is enough, because a
+// proxy or another implementation may lack the other.
+//
+// An older broker moves a partition to the end of a fetch session even if the response only had room for its new high
+// watermark (KAFKA-12330). While all partitions get input, their order never changes, and the member's small responses
+// serve only the first few. Without a session, kgo rotates the partitions itself. Newer brokers keep their sessions,
+// which spare an idle member most of its traffic.
+func hasFairFetchSessions(versions *kversion.Versions) bool {
+	const withMaxTimestamp = 7 // the first such version of ListOffsets
+	listOffsets, _ := versions.LookupMaxKeyVersion(int16(kmsg.ListOffsets))
+	return listOffsets >= withMaxTimestamp || versions.HasKey(int16(kmsg.DescribeTransactions))
 }
 
 // run runs one member.
 func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 	app := newApplication(g.l, contexts, number, func(r *kgo.Record) *kgo.Record { return r })
-	err := g.checkBroker(contexts.Run)
+	brokerOpts, err := g.checkBroker(contexts.Run)
 	if err == nil {
 		err = app.checkDeadLetters()
 	}
@@ -212,6 +229,7 @@ func (g *consumerGroup) run(contexts *member.Contexts, number int) error {
 		return app.startFailed(err)
 	}
 	cfg := g.memberConfig(number)
+	cfg.Opts = slices.Concat(cfg.Opts, brokerOpts)
 	src := group.New(cfg)
 	app.turn = cfg.Turn
 	app.group = src
