@@ -95,7 +95,7 @@ type span struct {
 
 func (f *feeder) feed(s span) {
 	f.partBytes = max(f.partBytes, (s.to-s.from)*1000)
-	e := Fetched[*payload]{PartBytes: f.partBytes, More: s.sourceBytes > 0, HeldBytes: s.sourceBytes}
+	e := Fetched[*payload]{PartBytes: f.partBytes, More: s.sourceBytes > 0, Turnover: s.sourceBytes <= 0, HeldBytes: s.sourceBytes}
 	for from := s.from; from < s.to; from += 128 {
 		b := Batch[*payload]{
 			Partition: PartitionID{Index: s.partition}, End: s.logEnd,
@@ -113,7 +113,7 @@ func (f *feeder) feed(s span) {
 
 // listing returns a poll without records, which has the end of each partition's log.
 func (f *feeder) listing(ends ...int64) Fetched[*payload] {
-	e := Fetched[*payload]{PartBytes: f.partBytes}
+	e := Fetched[*payload]{PartBytes: f.partBytes, Turnover: true}
 	for i, end := range ends {
 		e.Ends = append(e.Ends, Offset{Partition: f.partitions[i].id, Position: Position{Offset: end}})
 	}
@@ -129,7 +129,7 @@ func TestDroppedArrivalsAreFetchedAgainFromATruncation(t *testing.T) {
 
 	f.isPostponed, f.holdsCalls = func(*payload) bool { return true }, false
 	f.replies = []Event{CallDone[*payload]{Call: f.calls.running[0], Result: postponedForADay}}
-	f.post(Fetched[*payload]{PartBytes: f.partBytes, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
+	f.post(Fetched[*payload]{PartBytes: f.partBytes, Turnover: true, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
 	f.pass(2 * time.Second)
 
 	require.NotEmpty(t, f.rewoundTo)
@@ -199,7 +199,7 @@ func TestDroppedArrivalsFreeTheirMemory(t *testing.T) {
 	f.feed(span{from: 20, to: 148, logEnd: 1e6})
 	f.isPostponed, f.holdsCalls = func(r *payload) bool { return r.offset >= 50 }, false
 	f.pass(2 * time.Second)
-	f.post(Fetched[*payload]{PartBytes: f.partBytes, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
+	f.post(Fetched[*payload]{PartBytes: f.partBytes, Turnover: true, Ends: []Offset{{Partition: PartitionID{Index: 1}, Position: Position{Offset: 1e6}}}})
 	f.pass(2 * time.Second)
 	require.NotEmpty(t, f.rewoundTo)
 

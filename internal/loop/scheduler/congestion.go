@@ -57,7 +57,7 @@ func (c *congestion) setCongested(isCongested bool, maxBytes int64) {
 	c.outrunsResponses = !isCongested && c.bytesPerSecond() >= maxBytes/2
 }
 
-// noteTurnover records that the source has returned all that it held: see [Fetched.Turnover].
+// noteTurnover records that every partition has had a chance to be fetched: see [Fetched.Turnover].
 func (c *congestion) noteTurnover() { c.staleChecks = 0 }
 
 func (c *congestion) noteCommitted(bytes int64) { c.committedBytes += bytes }
@@ -67,7 +67,7 @@ func (c *congestion) noteAdvised() { c.hasAdvised = true }
 // isStarved reports whether the calls have been idle for lack of records that can run.
 func (c *congestion) isStarved() bool { return c.idleChecks >= starvedChecks }
 
-// isTurnoverLate reports whether the source has held the same records for too long. A member that empties its buffer
+// isTurnoverLate reports whether a partition may have waited too long for a fetch. A member that empties its buffer
 // within seconds waits longer, because it would run out of work while a paused partition is resumed.
 func (c *congestion) isTurnoverLate(maxBytes int64) bool {
 	if c.isFast(maxBytes) {

@@ -46,7 +46,7 @@ func (cp consumerPolicy[R]) mustCancelFetch(int) bool { return cp.s.wantsNoRecor
 
 func (cp consumerPolicy[R]) placeFetched(e Fetched[R]) {
 	s := cp.s
-	if e.Turnover || !e.More {
+	if e.Turnover {
 		s.congestion.noteTurnover()
 	}
 	s.admission.noteFetch(e)

@@ -98,8 +98,8 @@ type Fetched[R comparable] struct {
 	Batches []Batch[R]
 	// More is true if the next fetch will probably return records immediately.
 	More bool
-	// Turnover means that the source has now returned all records that it held at the last Turnover.
-	// Until then it cannot see new records of other partitions. It is implied unless More is set.
+	// Turnover means that every partition of a consumer group has had a chance to be fetched since the last Turnover.
+	// The source has returned all records that it held then and, if its responses are full, a part of each backlog.
 	Turnover bool
 	// HeldBytes is about the size of the records that a consumer group has fetched, and not returned yet.
 	HeldBytes int64

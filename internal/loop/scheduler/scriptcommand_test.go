@@ -126,7 +126,7 @@ func (s *script) parseRecords(text string) (recs []scheduler.Record[*record]) {
 
 func (s *script) fetched(args []string, opts options) {
 	s.require(s.fetching, "no fetch is in progress")
-	e := scheduler.Fetched[*record]{More: opts.has("more")}
+	e := scheduler.Fetched[*record]{More: opts.has("more"), Turnover: !opts.has("more")}
 	if opts.has("error") {
 		e.Failure = &scheduler.Failure{Op: "poll", Err: errBroker}
 	}

@@ -170,6 +170,7 @@ func (w *world) poll() {
 	if e.Batches == nil && e.Failure == nil && !w.isCanceled {
 		return
 	}
+	e.Turnover = !e.More
 	w.waiting = false
 	w.after(w.upTo(time.Duration(pick(w, 2, 2, 2, 30))*time.Millisecond), func() {
 		w.fetching = false

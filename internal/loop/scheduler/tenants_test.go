@@ -351,6 +351,7 @@ func (s *service) poll() {
 		}
 	}
 	if !e.More {
+		e.Turnover = true
 		s.respond()
 	}
 	if e.Batches == nil {

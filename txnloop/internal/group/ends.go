@@ -26,9 +26,23 @@ const (
 
 // listEnds starts a listing and waits briefly for it, unless the last one is recent or its result has not been taken.
 func (ms *membership) listEnds(ctx context.Context) {
+	done := ms.startListing()
+	if done == nil {
+		return
+	}
+	select {
+	case <-done:
+	case <-ctx.Done():
+	case <-time.After(listPatience):
+	}
+}
+
+// startListing is listEnds without the wait. It returns a channel that is closed when the listing has finished, or nil if it
+// has started none.
+func (ms *membership) startListing() <-chan struct{} {
 	l := &ms.listing
 	if l.result != nil || time.Since(l.beganAt) < listInterval {
-		return
+		return nil
 	}
 	result := make(chan map[partitionKey]listed, 1)
 	done := make(chan struct{})
@@ -41,14 +55,11 @@ func (ms *membership) listEnds(ctx context.Context) {
 		ends, _ := ms.listOwned(ctx, ms.isolationLevel(), request.Latest, func(*assignment) bool { return true })
 		result <- ends
 	}()
-	select {
-	case <-done:
-	case <-ctx.Done():
-	case <-time.After(listPatience):
-	}
+	return done
 }
 
-// takeEnds returns the result of a listing that has finished, for the partitions whose leaders have responded.
+// takeEnds returns the result of a listing that has finished, for the partitions whose leaders have responded. It also
+// stores the ends that were unknown.
 func (ms *membership) takeEnds() (ends []scheduler.Offset) {
 	select {
 	case listed := <-ms.listing.result:
@@ -56,9 +67,14 @@ func (ms *membership) takeEnds() (ends []scheduler.Offset) {
 		ms.mu.Lock()
 		defer ms.mu.Unlock()
 		for key, end := range listed {
-			if a := ms.owned.partitions[key]; a != nil {
-				ends = append(ends, scheduler.Offset{Partition: a.id, Position: scheduler.Position{Offset: end.offset}})
+			a := ms.owned.partitions[key]
+			if a == nil {
+				continue
 			}
+			if a.end < 0 {
+				a.end = end.offset
+			}
+			ends = append(ends, scheduler.Offset{Partition: a.id, Position: scheduler.Position{Offset: end.offset}})
 		}
 	default:
 	}

@@ -34,6 +34,7 @@ type fetchSizer struct {
 	overhead  int                 // the memory of a recent record besides its bytes
 	brokers   map[int32]time.Time // when each broker last responded, within sizingPeriod
 	busy      map[int32]time.Time // when each broker last had a large response, within sizingPeriod
+	full      map[int32]time.Time // like brokers, but only those whose last response was full
 }
 
 // fetchLimits are the values of kgo.FetchMaxBytes and kgo.FetchMaxPartitionBytes.
@@ -57,6 +58,7 @@ func newFetchSizer(maxBufferedBytes int64) *fetchSizer {
 		overhead:  member.Overhead(0),
 		brokers:   make(map[int32]time.Time),
 		busy:      make(map[int32]time.Time),
+		full:      make(map[int32]time.Time),
 	}
 }
 
@@ -79,7 +81,7 @@ func (s *fetchSizer) follow(f scheduler.Fetch) {
 	s.resize()
 }
 
-// noteResponse records that a broker is fetched from, and whether it is busy.
+// noteResponse records that a broker is fetched from, whether it is busy, and whether its response was full.
 func (s *fetchSizer) noteResponse(node int32, wireBytes int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -87,11 +89,26 @@ func (s *fetchSizer) noteResponse(node int32, wireBytes int64) {
 	isOld := func(_ int32, at time.Time) bool { return now.Sub(at) >= sizingPeriod }
 	maps.DeleteFunc(s.brokers, isOld)
 	maps.DeleteFunc(s.busy, isOld)
+	maps.DeleteFunc(s.full, isOld)
 	s.brokers[node] = now
+	// Half is enough, because the limit may have doubled since the request, and a broker may leave out a batch that does not fit.
+	isFull := wireBytes >= s.limits.response/2
+	if isFull {
+		s.full[node] = now
+	} else {
+		delete(s.full, node)
+	}
 	if wireBytes >= s.wireBudget()/int64(len(s.brokers))/2 {
 		s.busy[node] = now
 	}
 	s.resize()
+}
+
+// hasFullResponse reports whether the last response of any broker may have had no room for some partitions.
+func (s *fetchSizer) hasFullResponse() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.full) > 0
 }
 
 func (s *fetchSizer) noteBatch(batch kgo.FetchBatchMetrics) {

@@ -25,9 +25,9 @@ type polling struct {
 	lastBuffered atomic.Pointer[assignment]
 
 	// Only Poll uses these.
-	recordSize    int64 // the average size of the records in the last poll that had any; 0 before that
-	untilTurnover int64 // how many of the records that kgo held at the last turnover are still to be polled
-	listing       endsListing
+	recordSize int64 // the average size of the records in the last poll that had any; 0 before that
+	turnover   turnover
+	listing    endsListing
 }
 
 // Poll returns records that are tagged with their assignment. kgo blocks rebalances only until that is
@@ -35,7 +35,7 @@ type polling struct {
 func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched[*kgo.Record], error) {
 	ms := s.awaitActive(ctx)
 	if ms == nil {
-		return scheduler.Fetched[*kgo.Record]{}, nil
+		return scheduler.Fetched[*kgo.Record]{Turnover: true}, nil
 	}
 	pollCtx, interrupt := context.WithCancel(ms.ctx)
 	defer interrupt()
@@ -56,7 +56,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	result.HeldBytes = buffered * ms.recordSize
 	result.PartBytes = ms.sizer.expectedPart()
 	result.More = buffered > 0
-	result.Turnover = ms.countTowardTurnover(int64(fetches.NumRecords()), buffered)
+	result.Turnover = ms.countTowardTurnover(int64(fetches.NumRecords()), buffered, result.PartBytes)
 	return result, ms.handlePollFailures(pollCtx, failures)
 }
 
@@ -81,17 +81,6 @@ func (p *polling) interrupt() {
 	if p.interruptPoll != nil {
 		p.interruptPoll()
 	}
-}
-
-// countTowardTurnover takes the numbers of records that a poll has returned and that kgo still holds. It reports
-// whether polls have now returned all that kgo held at the last turnover.
-func (p *polling) countTowardTurnover(polled, buffered int64) (isTurnover bool) {
-	p.untilTurnover = min(p.untilTurnover-polled, buffered)
-	if p.untilTurnover > 0 {
-		return false
-	}
-	p.untilTurnover = buffered
-	return true
 }
 
 // setInCallback records that a callback has begun or ended, so that a health check does not take the blocked poll for
