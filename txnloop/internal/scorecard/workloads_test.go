@@ -19,6 +19,8 @@ var workloads = []workload{
 	{name: "batch-p200-small-batches", isBatch: true, scale: 4, batchBytes: 16 << 10, tenants: []tenant{{partitions: 200, records: 16_000, size: 2000, compresses: true, call: 2 * ms}}},
 	{name: "batch-p48-fixed-cost", isBatch: true, callCost: 500 * ms, tenants: []tenant{{partitions: 48, records: 18_000, size: 150, call: ms / 10}}},
 	{name: "batch-p12-delay", isBatch: true, brokers: 3, roundTrip: 40 * ms, tenants: []tenant{{partitions: 12, records: 12_000, size: 1000, call: ms}}},
+	{name: "fast-p48-delay", roundTrip: 20 * ms, batchBytes: 160 << 10, tenants: []tenant{{partitions: 48, records: 36_000, size: 700, compresses: true, call: ms / 4}}},
+	{name: "fast-p4-among-idle", roundTrip: 5 * ms, batchBytes: 160 << 10, tenants: []tenant{{first: 196, partitions: 4, records: 32_000, size: 700, compresses: true, call: ms / 8}}},
 
 	// Backlogs, with Concurrency.
 	{name: "unique-p1-c256", concurrency: 256, restarts: true, tenants: []tenant{{partitions: 1, records: 10_240, size: 500, keys: unique, call: 400 * ms}}},
@@ -50,6 +52,7 @@ var workloads = []workload{
 	// A healthy tenant beside others.
 	{name: "beside-backlog-p48", tenants: []tenant{{partitions: 47, records: 5640, size: 1500, keys: unique, call: 4 * ms}, healthy(47, 4*ms)}},
 	{name: "beside-backlog-p12-c16", concurrency: 16, tenants: []tenant{{partitions: 11, records: 6600, size: 1500, keys: unique, call: 50 * ms}, healthy(11, 50*ms)}},
+	{name: "beside-fast-backlog-p48", batchBytes: 160 << 10, tenants: []tenant{{partitions: 47, records: 47_000, size: 700, compresses: true, call: ms / 4}, healthy(47, ms)}},
 	{name: "beside-slow-c16", concurrency: 16, restarts: true, tenants: []tenant{{partitions: 2, records: 96, size: 500, keys: unique, call: 4 * time.Second}, healthy(2, 20*ms)}},
 	{name: "beside-hot-keys-c16", concurrency: 16, tenants: []tenant{{partitions: 3, records: 900, size: 8000, keys: oneKey, call: 100 * ms}, healthy(3, 100*ms)}},
 	{name: "beside-failing-c16", concurrency: 16, tenants: []tenant{{partitions: 1, records: 3000, size: 2000, keys: unique, call: 20 * ms, failsUntil: 16 * time.Second}, healthy(1, 20*ms)}},
