@@ -80,7 +80,7 @@ func TestTransactionWithoutAFailedAddRepeatsNone(t *testing.T) {
 		require.NoError(t, k.sendOffsets(k.Ctx(), s))
 		k.inject(kmsg.EndTxn, faultnet.Answer, 1, kerr.NotCoordinator.Code)
 		require.NoError(t, s.Commit(k.Ctx()))
-		require.Equal(t, "partitions group end end end", k.addsAndEnds(faultnet.Any))
+		require.Equal(t, "partitions group"+strings.Repeat(" end", 3), k.addsAndEnds(faultnet.Any))
 	})
 }
 

@@ -60,8 +60,9 @@ func (p PartitionOffsets) Ranges() string {
 // listOffsets returns a text with the partitions and offsets of records, so that a user can read them again. It omits
 // none, however many there are, because nothing else leads back to a record that a share group has dropped.
 func listOffsets(recs []*kgo.Record) string {
-	var texts []string
-	for _, p := range OffsetsByPartition(recs) {
+	partitions := OffsetsByPartition(recs)
+	texts := make([]string, 0, len(partitions))
+	for _, p := range partitions {
 		noun := "offsets"
 		if len(p.offsets) == 1 {
 			noun = "offset"
