@@ -14,6 +14,8 @@ import (
 // follower applies new records as they arrive. It only lowers the view's latency: the [loader] would read the same
 // records at its next goal. It has a kgo client of its own, because a fetch that waits for records holds up everything
 // else on its connection.
+//
+// kgo may send its first fetch before it has enabled all partitions. The others then wait once for kgo.FetchMaxWait.
 type follower struct {
 	partitions int         // how many partitions it consumes
 	onNotice   func(error) // gets the failures that kgo keeps retrying

@@ -130,7 +130,9 @@ func TestViewNoticesNewPartitions(t *testing.T) {
 		k.requireContents(v, "a=1")
 
 		grow()
-		pass(11 * time.Second)
+		// The view finds the partition after 10 s, and starts a new follower. kgo enables that follower's partitions one by
+		// one, so its first fetch may lack some, and waits for 5 s. The next check, at 20 s, would read the record itself.
+		pass(16 * time.Second)
 		k.write(3, "b=1")
 		pass(100 * time.Millisecond)
 		k.requireContents(v, "a=1", "b=1")
