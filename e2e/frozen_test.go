@@ -8,11 +8,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -58,11 +60,16 @@ func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
 		node, err := c.CoordinatorOf(k.Ctx(), owners[0].s.TransactionalID())
 		return err == nil && node != frozen
 	}, quiet, 100*time.Millisecond, "another node takes over")
-	before := k.Requests(kmsg.EndTxn)
+	// A first write can fail while the successor loads. That session's Commit begins with a query, which gets stale state too.
+	failedAdds := k.Net.Inject(faultnet.Fault{
+		Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.NotEnoughReplicas.Code, Times: 6,
+	})
+	before := k.commitRequests()
 	var commits errgroup.Group
 	commits.Go(func() error { return each(owners, func(o *owner) error { return o.second(k) }) })
-	require.Eventually(t, func() bool { return k.Requests(kmsg.EndTxn) >= before+sessions }, quiet, 10*time.Millisecond,
-		"each session with fixed lanes has sent its commit")
+	require.Eventually(t, func() bool { return k.commitRequests() >= before+sessions }, quiet, 10*time.Millisecond,
+		"each session with fixed lanes has sent the first request of its commit")
+	require.Positive(t, failedAdds.Hits())
 	require.NoError(t, c.Continue(frozen))
 	woken := time.Now()
 	require.NoError(t, c.Unwedge(k.Ctx()))
@@ -88,6 +95,22 @@ func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
 		t.Errorf("the results are wrong:\n%s", strings.Join(wrong, "\n"))
 	}
 	require.Positive(t, committed)
+}
+
+// commitRequests counts the EndTxn requests, and the queries on their connections. Background queries use other connections.
+func (k *kit) commitRequests() (n int) {
+	isCoordinatorLane := make(map[uint64]bool)
+	for _, r := range k.Net.Log() {
+		isEnd := r.Key == int16(kmsg.EndTxn)
+		if isEnd {
+			isCoordinatorLane[r.Conn] = true
+		}
+		isQueryOfCommit := r.Key == int16(kmsg.DescribeTransactions) && isCoordinatorLane[r.Conn]
+		if isEnd || isQueryOfCommit {
+			n++
+		}
+	}
+	return n
 }
 
 // owner is one of the sessions, with the result of its second commit.
