@@ -35,7 +35,8 @@ func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
 	require.NoError(t, c.MoveLeader(k.Ctx(), k.Topic, 0, other))
 	// Fixed lanes are connected before the freeze, so their requests reach the socket. Default lanes
 	// also open connections to the frozen node, and those requests go to its successor.
-	fixed := k.Client(netclient.CoordinatorLanes(4))
+	var log testkit.Log
+	fixed := k.Client(netclient.CoordinatorLanes(4), kgo.WithLogger(&log))
 	growing, err := netclient.New(kgo.SeedBrokers(k.Seeds...))
 	require.NoError(t, err)
 	t.Cleanup(growing.Close)
@@ -60,7 +61,13 @@ func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
 		node, err := c.CoordinatorOf(k.Ctx(), owners[0].s.TransactionalID())
 		return err == nil && node != frozen
 	}, quiet, 100*time.Millisecond, "another node takes over")
-	// A first write can fail while the successor loads. That session's Commit begins with a query, which gets stale state too.
+	for _, o := range owners {
+		require.Eventually(t, func() bool {
+			_, err := kafkatest.DescribeTxn(k.Within(time.Second), c, o.s.TransactionalID())
+			return err == nil
+		}, quiet, 10*time.Millisecond, "the successor has loaded its state")
+	}
+	// Some first writes fail, as they do while a successor loads. Their Commit begins with a query, which gets stale state too.
 	failedAdds := k.Net.Inject(faultnet.Fault{
 		Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.NotEnoughReplicas.Code, Times: 6,
 	})
@@ -95,6 +102,7 @@ func TestFrozenCoordinatorIsNotBelieved(t *testing.T) {
 		t.Errorf("the results are wrong:\n%s", strings.Join(wrong, "\n"))
 	}
 	require.Positive(t, committed)
+	require.Empty(t, log.Lines("has forgotten a transaction"))
 }
 
 // commitRequests counts the EndTxn requests, and the queries on their connections. Background queries use other connections.

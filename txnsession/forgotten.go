@@ -160,7 +160,14 @@ func (a *repeatedAdds) approveCommit(ctx context.Context, described transport.Re
 	s.mu.Unlock()
 
 	st, err := coordinator.ReadDescribed(described, s.id)
-	isMissing := err == nil && st.Identity() == t.ident && !st.IsOngoing()
+	isMissing := err == nil && t.isMissingFrom(st)
+	if isMissing { // a coordinator that was frozen and replaced lacks the transaction too
+		st, err = coordinator.DescribeConfirmed(ctx, s.tc, s.id)
+		if err != nil {
+			return false
+		}
+		isMissing = t.isMissingFrom(st)
+	}
 	switch {
 	case !isMissing:
 		return knowsAllWork
@@ -171,6 +178,11 @@ func (a *repeatedAdds) approveCommit(ctx context.Context, described transport.Re
 	s.warnForgotten("the coordinator has forgotten a transaction; adding its partitions again")
 	a.isForgotten = true
 	return true
+}
+
+// isMissingFrom reports whether a coordinator's state is still at the epoch of t, but has no open transaction.
+func (t *transaction) isMissingFrom(st txnState) bool {
+	return st.Identity() == t.ident && !st.IsOngoing()
 }
 
 // mayBeAbortedInPlace reports whether a tool may have aborted the records of t without bumping its epoch. st is the coordinator's state,
