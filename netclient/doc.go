@@ -79,5 +79,5 @@
 // fails as if the connection had been lost.
 //
 // [security guide]: https://github.com/ktxn/ktxn/blob/main/docs/security.md
-// [retry table]: https://github.com/ktxn/ktxn/blob/main/docs/reference/retries.md
+// [retry table]: https://github.com/ktxn/ktxn/blob/main/docs/internals/retries.md
 package netclient

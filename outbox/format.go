@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// Headers and receipts are stored formats, which docs/reference/formats.md specifies. Later releases
+// Headers and receipts are stored formats, which docs/internals/formats.md specifies. Later releases
 // must read them.
 const (
 	headersVersion = 1

@@ -106,7 +106,7 @@ var (
 // found is empty if the result needs no evidence. last is true if EndTxn must not be sent
 // again.
 //
-// docs/reference/outcomes.md is generated from this function. TestDecide checks it in
+// docs/internals/outcomes.md is generated from this function. TestDecide checks it in
 // every case.
 func decide(f endFacts, a endResult, found finding, last bool) conclusion {
 	wanted := Aborted

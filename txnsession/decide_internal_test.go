@@ -96,9 +96,9 @@ func TestDecide(t *testing.T) {
 	require.Greater(t, cases, 2000)
 }
 
-// docs/reference/outcomes.md must match decide in every case.
+// docs/internals/outcomes.md must match decide in every case.
 func TestOutcomesPage(t *testing.T) {
-	const path = "../docs/reference/outcomes.md"
+	const path = "../docs/internals/outcomes.md"
 	page := outcomesPage()
 	if *update {
 		require.NoError(t, os.WriteFile(path, []byte(page), 0o600))

@@ -104,7 +104,7 @@ type ownerRule struct {
 // judgeOwner returns the first rule that applies. In order of precedence, the rules report every takeover, never
 // continue if there may be a successor, and continue otherwise.
 //
-// docs/reference/ownership.md is generated from them. TestJudgeOwner checks them in every case.
+// docs/internals/ownership.md is generated from them. TestJudgeOwner checks them in every case.
 func judgeOwner(f ownerFacts) *ownerRule {
 	for i := 0; ; i++ { // the last rule always applies
 		if ownerRules[i].applies(f) {

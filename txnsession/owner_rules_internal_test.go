@@ -161,9 +161,9 @@ func TestOwnerOfTheTransactionalID(t *testing.T) {
 	}
 }
 
-// The table in docs/reference/ownership.md must list the rules.
+// The table in docs/internals/ownership.md must list the rules.
 func TestOwnershipPage(t *testing.T) {
-	const path, header = "../docs/reference/ownership.md", "| | if | owner | because |\n|---|---|---|---|\n"
+	const path, header = "../docs/internals/ownership.md", "| | if | owner | because |\n|---|---|---|---|\n"
 	have, err := os.ReadFile(path)
 	require.NoError(t, err)
 	text, _, found := strings.Cut(string(have), header)

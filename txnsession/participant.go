@@ -248,7 +248,7 @@ func (t *Txn) SendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.
 // transaction has ended. It may block for up to 2 s while it queries the coordinator
 // for a new owner.
 //
-// [retry table]: https://github.com/ktxn/ktxn/blob/main/docs/reference/retries.md
+// [retry table]: https://github.com/ktxn/ktxn/blob/main/docs/internals/retries.md
 func (t *Txn) Fail(err error) {
 	tx, s := t.t, t.t.s
 	if err == nil {

@@ -12,7 +12,7 @@ import (
 // State is the state of a session. The [state reference] has the table of transitions, and
 // of the calls that are legal in each state.
 //
-// [state reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/state-machine.md
+// [state reference]: https://github.com/ktxn/ktxn/blob/main/docs/internals/state-machine.md
 type State uint8
 
 // The states of a session: those of Kafka's transaction manager, and

@@ -16,7 +16,7 @@ import (
 	sm "github.com/ktxn/ktxn/internal/statemachine"
 )
 
-var update = flag.Bool("update", false, "write docs/reference/state-machine.md instead of comparing it")
+var update = flag.Bool("update", false, "write docs/internals/state-machine.md instead of comparing it")
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
@@ -196,7 +196,7 @@ func TestPage(t *testing.T) {
 	}
 	have, err := os.ReadFile(path)
 	require.NoError(t, err)
-	require.Equal(t, page, string(have), "docs/reference/state-machine.md is out of date: run go test ./internal/statemachine -update")
+	require.Equal(t, page, string(have), "docs/internals/state-machine.md is out of date: run go test ./internal/statemachine -update")
 }
 
 // meaning describes each state for users.

@@ -43,7 +43,7 @@ var classNames = [...]string{
 	ClassLost:        "lost",
 }
 
-// String returns the class in lower case, as docs/reference/retries.md shows it.
+// String returns the class in lower case, as docs/internals/retries.md shows it.
 func (c Class) String() string {
 	if int(c) < len(classNames) {
 		return classNames[c]

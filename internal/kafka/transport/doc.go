@@ -43,7 +43,7 @@
 // could not know that an earlier attempt may have been applied.
 //
 // One table, retryrows.go, classifies each pair of request and error code, so that packages cannot
-// disagree and users can look it up (docs/reference/retries.md). The code alone is not enough:
+// disagree and users can look it up (docs/internals/retries.md). The code alone is not enough:
 // INVALID_PRODUCER_EPOCH may mean fencing for EndTxn, but is recoverable for Produce. Nor is kerr's
 // Retriable flag, which is false for CONCURRENT_TRANSACTIONS and true for CORRUPT_MESSAGE.
 //

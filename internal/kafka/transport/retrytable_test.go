@@ -33,7 +33,7 @@ func TestRetriesDocument(t *testing.T) {
 
 const retriesHead = `# The retry table
 
-TestRetriesDocument generates this file from retryrows.go. docs/reference/retries.md explains the classes.
+TestRetriesDocument generates this file from retryrows.go. docs/internals/retries.md explains the classes.
 `
 
 func renderRetries() []byte {

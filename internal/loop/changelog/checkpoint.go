@@ -9,7 +9,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/store"
 )
 
-// The names under which a checkpoint is stored. See docs/reference/formats.md.
+// The names under which a checkpoint is stored. See docs/internals/formats.md.
 const (
 	// Section is the name of the checkpoint in a committed offset's metadata.
 	Section = "state1"

@@ -21,7 +21,7 @@ func TestTheCheckpointHasItsDocumentedFormat(t *testing.T) {
 	require.Equal(t, &c, parseCheckpoint(documented))
 	require.Len(t, documented, Width)
 
-	page, err := os.ReadFile("../../../docs/reference/formats.md")
+	page, err := os.ReadFile("../../../docs/internals/formats.md")
 	require.NoError(t, err)
 	require.Contains(t, string(page), documented)
 }

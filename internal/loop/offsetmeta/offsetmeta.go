@@ -1,5 +1,5 @@
 // Package offsetmeta is the format of the metadata that a loop commits with an offset. It is specified
-// in docs/reference/formats.md.
+// in docs/internals/formats.md.
 //
 // The text never grows when the offset advances, which is why the offset has a fixed width. Otherwise
 // metadata that just fits at offset 999 would be rejected at 1000, and no gap could be closed.

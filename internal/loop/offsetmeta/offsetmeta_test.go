@@ -38,7 +38,7 @@ func TestGolden(t *testing.T) {
 			require.Equal(t, want, got)
 		}
 	}
-	page, err := os.ReadFile("../../../docs/reference/formats.md")
+	page, err := os.ReadFile("../../../docs/internals/formats.md")
 	require.NoError(t, err)
 	require.Contains(t, string(page), golden)
 }

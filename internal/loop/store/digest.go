@@ -11,7 +11,7 @@ import (
 )
 
 // Digest describes the values of a partition, whatever the order in which they were written. It is part of a stored
-// format: see docs/reference/formats.md.
+// format: see docs/internals/formats.md.
 type Digest struct {
 	Keys uint64
 	// Sum adds up the square of each entry's checksum. Without squaring, two keys that swap their values would too

@@ -19,7 +19,7 @@
 // Claims require transaction version 2. With earlier versions, consecutive transactions share an epoch,
 // so a delayed EndTxn could commit the next transaction before its claim is validated.
 //
-// The record encoding (docs/reference/formats.md) and [View], a reader's state, do no I/O, so tests can
+// The record encoding (docs/internals/formats.md) and [View], a reader's state, do no I/O, so tests can
 // run them under their own scheduler. A [Log] reads the topic into a view, checks the topic's
 // configuration, and trims it.
 //

@@ -9,7 +9,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/markerloss"
 )
 
-// documentedCase is a section of docs/reference/marker-repair.md, and the steps that it describes. A condition
+// documentedCase is a section of docs/internals/marker-repair.md, and the steps that it describes. A condition
 // uses only what the cluster and the processes did, never the repair's own state.
 type documentedCase struct {
 	heading string

@@ -9,7 +9,7 @@
 // topics must not have seen a repair or ErrLostMarker either.
 //
 // With [Config.LosesMarkers], it shows that the repair is complete. Every lost marker must be repaired, unless
-// it is one of the cases in docs/reference/marker-repair.md: see cases.go. The seed's log then names the case.
+// it is one of the cases in docs/internals/marker-repair.md: see cases.go. The seed's log then names the case.
 //
 // KTXN_SEEDS runs that many fresh seeds. KTXN_SEED repeats one, and logs its whole script and all requests:
 //

@@ -188,7 +188,7 @@ func (e expected) isAbortReplacedBy(sent Offsets) bool {
 //
 // Before TV2, t adds a partition at the coordinator before it writes there, so every lost commit that t has touched
 // counts. Under TV2, another entry than lost counts only once admitChecked has set t.decidesLostCommit for it. See
-// "The next transaction already includes the partition" in docs/reference/marker-repair.md.
+// "The next transaction already includes the partition" in docs/internals/marker-repair.md.
 func (l *ledger) mayIncludeLostCommitLocked(t *Txn, lost expected) bool {
 	switch {
 	case lost.touched, t.decidesLostCommit:

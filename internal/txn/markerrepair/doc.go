@@ -65,7 +65,7 @@
 //
 // A client never sees a marker without reading the log. These are all the places where the repair concludes that
 // one is written, each with its assumption and the code of Kafka 4.4 that it rests on. "Except" names a case in
-// docs/reference/marker-repair.md. internal/testkit/mutant/markerrepair.go makes each of them too bold.
+// docs/internals/marker-repair.md. internal/testkit/mutant/markerrepair.go makes each of them too bold.
 //
 // Two facts recur. The coordinator drops a marker only if its own metadata shows no leader
 // (TransactionMarkerChannelManager.addTxnMarkersToBrokerQueue). And a leader accepts a *late write*: it does not

@@ -55,7 +55,7 @@ func TestPoolWithoutARivalNeverStops(t *testing.T) {
 	})
 }
 
-// A request that arrives after its retry can look like a successor: see docs/reference/ownership.md.
+// A request that arrives after its retry can look like a successor: see docs/internals/ownership.md.
 func TestLateRequestsAreNoFence(t *testing.T) {
 	stopped := 0
 	eachSeed(t, 50, clusterKind{}, func(w *world) {
@@ -71,7 +71,7 @@ func TestLateRequestsAreNoFence(t *testing.T) {
 }
 
 // A transaction that times out before any response has confirmed it can look like a successor's there: see
-// docs/reference/ownership.md.
+// docs/internals/ownership.md.
 func TestSkippedEpochIsNoFence(t *testing.T) {
 	stopped := 0
 	eachSeed(t, 50, clusterKind{isKafka400: true}, func(w *world) {

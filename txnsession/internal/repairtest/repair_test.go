@@ -21,7 +21,7 @@ func TestRepairIsComplete(t *testing.T) {
 }
 
 func TestSeedsNameOnlyDocumentedCases(t *testing.T) {
-	page, err := os.ReadFile("../../../docs/reference/marker-repair.md")
+	page, err := os.ReadFile("../../../docs/internals/marker-repair.md")
 	require.NoError(t, err)
 	require.NotEmpty(t, repairsim.Cases())
 	for _, heading := range repairsim.Cases() {
