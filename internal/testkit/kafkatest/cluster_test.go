@@ -202,6 +202,14 @@ func TestStartWithoutTools(t *testing.T) {
 	require.ErrorAs(t, kafkatest.Available(t.Context()), &missing)
 }
 
+func TestJavaThatLogsAtItsStartIsAvailable(t *testing.T) {
+	if err := kafkatest.Available(t.Context()); err != nil {
+		t.Skip(err)
+	}
+	t.Setenv("JAVA_TOOL_OPTIONS", "-Xlog:gc") // logs a line to standard output, as a warning does
+	require.NoError(t, kafkatest.Available(t.Context()))
+}
+
 func TestMissingJavaFailsOnlyInCI(t *testing.T) {
 	for _, tt := range []struct{ ci, short, want string }{
 		{"", "false", `(?s)needs java.*--- SKIP`},

@@ -45,17 +45,22 @@ func findJava(ctx context.Context) (path, version string, err error) {
 	if err != nil {
 		return "", "", &MissingError{Tool: "java", Reason: "Java 17 or newer is not on the PATH"}
 	}
-	out, err := run(ctx, "", path, "--version")
-	switch m := javaVersion.FindSubmatch(out); {
-	case ctx.Err() != nil:
-		return "", "", err
-	case err != nil || m == nil:
-		// Java 8 does not know the flag.
-		return "", "", &MissingError{Tool: "java", Reason: path + " does not report its version, 17 or newer is needed"}
-	default:
-		if major, _ := strconv.Atoi(string(m[1])); major < 17 {
-			return "", "", &MissingError{Tool: "java", Reason: path + " is Java " + string(m[1]) + ", 17 or newer is needed"}
-		}
+	// Java prints its warnings before the version, unless its log is off. One JVM warns, for example,
+	// if another that starts at the same moment has locked its file of performance data.
+	out, err := run(ctx, "", path, "-Xlog:disable", "--version")
+	if ctx.Err() != nil {
+		return "", "", context.Cause(ctx)
+	}
+	if err != nil { // Java 8 knows neither flag
+		return "", "", &MissingError{Tool: "java", Reason: fmt.Sprintf("%s does not report its version, 17 or newer is needed: %v", path, err)}
+	}
+	match := javaVersion.FindSubmatch(out)
+	if match == nil {
+		return "", "", &MissingError{Tool: "java", Reason: fmt.Sprintf("%s printed %q instead of its version", path, out)}
+	}
+	major, _ := strconv.Atoi(string(match[1]))
+	if major < 17 {
+		return "", "", &MissingError{Tool: "java", Reason: fmt.Sprintf("%s is Java %d, 17 or newer is needed", path, major)}
 	}
 	return path, string(out), nil
 }
