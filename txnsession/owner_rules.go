@@ -152,7 +152,7 @@ var ownerRules = []ownerRule{
 	{
 		ownerUs, func(f ownerFacts) bool { return f.epoch == epochSkipped && f.wasOpenUnderTV2() && f.hasTakeoverTag },
 		"The epoch may have been skipped. Under TV2, the session's transaction was open or prepared, and the timeout has the tag of the session's takeover.",
-		"Its end, a takeover and the successor's abort would have bumped the epoch three times, unless a client is older.",
+		"The epoch was bumped twice. A successor's abort would be the third bump, after the end of the session's transaction and the takeover. See [the example](#kafka-400).",
 	},
 	{
 		ownerUnknowable, func(f ownerFacts) bool { return f.epoch == epochSkipped && f.mayHaveCausedAbort() },

@@ -9,10 +9,10 @@ import (
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
-// State is the state of a session. The [state reference] has the table of transitions, and
-// of the calls that are legal in each state.
+// State is the state of a session. The [state reference] lists the calls that are legal in
+// each state.
 //
-// [state reference]: https://github.com/ktxn/ktxn/blob/main/docs/internals/state-machine.md
+// [state reference]: https://github.com/ktxn/ktxn/blob/main/docs/errors.md#session-states
 type State uint8
 
 // The states of a session: those of Kafka's transaction manager, and

@@ -63,7 +63,7 @@ func renderRetries() []byte {
 }
 
 func TestRetriesDocumentHasEveryClass(t *testing.T) {
-	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "reference", "retries.md"))
+	page, err := os.ReadFile(filepath.Join("..", "..", "..", "docs", "internals", "retries.md"))
 	require.NoError(t, err)
 	for _, r := range transport.Rows() {
 		require.Contains(t, string(page), "\n| "+r.Class.String()+" | ")

@@ -1,5 +1,5 @@
 // Package replaytag reads and writes the header that addresses a replayed dead letter to one group.
-// docs/internals/formats.md specifies it.
+// docs/reference/formats.md specifies it.
 //
 // A group that wrongly passes over a record has lost it, while one that wrongly processes it does what any
 // other client would. So a tag that is malformed, or has an unknown version, is ignored.
