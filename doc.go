@@ -1,33 +1,25 @@
-// Package ktxn is the index of an SDK for Kafka transactions and exactly-once processing. This
-// loop writes one bill for each order (error checks omitted):
+// Package ktxn is the index of an SDK in which a Kafka transaction is an object of its own, a
+// session. Producers and a share consumer use a session together, and another process can resume
+// and commit its transaction. This package exports nothing.
 //
-//	nc, err := netclient.New(kgo.SeedBrokers(brokers...))
-//	defer nc.Close()
-//	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("billing", []string{"orders"}),
-//		func(ctx context.Context, tx *txnloop.Tx, orders []*kgo.Record) error {
-//			for _, o := range orders {
-//				tx.Produce(ctx, &kgo.Record{Topic: "bills", Value: billFor(o)}, nil)
-//			}
-//			return nil // after an error, the orders are retried
-//		})
-//	err = loop.Run(ctx) // until ctx is canceled
+// # The session and its participants
 //
-// # Which package to use
+//   - [github.com/ktxn/ktxn/txnsession] begins, prepares, resumes and commits transactions. It
+//     also offers a pool of sessions for request handlers.
+//   - [github.com/ktxn/ktxn/producer] writes records in a session's transactions.
+//   - [github.com/ktxn/ktxn/shareconsumer] polls a share group, and acknowledges records, in a
+//     session's transaction or without one.
 //
-// This package exports nothing. Import one of the three entry points:
-//
-//   - The loop, [github.com/ktxn/ktxn/txnloop], consumes, processes and produces exactly once,
-//     from a consumer group or a share group. Most services need nothing else.
-//   - The database packages connect Kafka with SQL. [github.com/ktxn/ktxn/outbox] publishes
-//     records from your SQL transactions, and [github.com/ktxn/ktxn/inbox] applies records to
-//     your database, both exactly once.
-//   - The session, [github.com/ktxn/ktxn/txnsession], lets you begin and commit transactions
-//     yourself, and write in them with [github.com/ktxn/ktxn/producer]. It also offers a pool
-//     for request handlers, two-phase commit, and commits from another process.
-//
-// All three connect to the brokers through a [github.com/ktxn/ktxn/netclient] client. They are
+// All packages connect to the brokers through a [github.com/ktxn/ktxn/netclient] client. They are
 // built on franz-go, and use the records, options and hooks of its kgo package.
-// [Getting started] has a complete service, and the [recipes] solve common tasks.
+// [Getting started] has complete programs, and the [recipes] solve common tasks.
+//
+// # Built on the session
+//
+//   - [github.com/ktxn/ktxn/txnloop] consumes, processes and produces exactly once, from a
+//     consumer group or a share group. Most services need nothing else.
+//   - [github.com/ktxn/ktxn/outbox] publishes records from your SQL transactions, and
+//     [github.com/ktxn/ktxn/inbox] applies records to your database, both exactly once.
 //
 // # Other packages
 //
@@ -35,8 +27,6 @@
 //     latest values, use [github.com/ktxn/ktxn/state].
 //   - To test a handler, use [github.com/ktxn/ktxn/txnloop/txnlooptest]. For other tests,
 //     [github.com/ktxn/ktxn/txntest] runs a cluster in the test process, with fault injection.
-//   - To poll a share group and acknowledge records yourself, in a transaction or not, use
-//     [github.com/ktxn/ktxn/shareconsumer].
 //   - To run Kafka Connect-style sink tasks on a share group, use
 //     [github.com/ktxn/ktxn/sharesink].
 //   - To export metrics, use the module [ktxnprom] for Prometheus or [ktxnotel] for
@@ -48,8 +38,8 @@
 //
 // [Getting started]: https://github.com/ktxn/ktxn/blob/main/docs/getting-started.md
 // [recipes]: https://github.com/ktxn/ktxn/blob/main/docs/recipes.md
-// [ktxnprom]: https://pkg.go.dev/github.com/ktxn/ktxn/plugin/ktxnprom
-// [ktxnotel]: https://pkg.go.dev/github.com/ktxn/ktxn/plugin/ktxnotel
+// [ktxnprom]: https://github.com/ktxn/ktxn/tree/main/plugin/ktxnprom
+// [ktxnotel]: https://github.com/ktxn/ktxn/tree/main/plugin/ktxnotel
 // [the ktxn command]: https://github.com/ktxn/ktxn/blob/main/docs/command.md
 package ktxn
 

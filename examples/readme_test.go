@@ -17,20 +17,92 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(kafkatest.Main(m)) }
 
-// readmeLoop is the first program of the README.
-func readmeLoop(ctx context.Context, billFor func(*kgo.Record) []byte, brokers ...string) error {
-	logger := kgo.BasicLogger(os.Stderr, kgo.LogLevelError, nil)
-	nc, err := netclient.New(kgo.SeedBrokers(brokers...), kgo.WithLogger(logger))
+// shipBatch is the README's transaction with a producer and a share consumer.
+func shipBatch(ctx context.Context, brokers []string) error {
+	nc, err := netclient.New(kgo.SeedBrokers(brokers...)) // connections for any number of sessions
 	if err != nil {
 		return err
 	}
 	defer nc.Close()
+	orders, err := shareconsumer.New(nc, "shipping", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
+	if err != nil {
+		return err
+	}
+	defer orders.Close(ctx)
+	session, err := txnsession.New(nc, "shipper-0")
+	if err != nil {
+		return err
+	}
+	defer session.Close(ctx) // aborts an open transaction
+	shipments, err := producer.New(session, kgo.DefaultProduceTopic("shipments"))
+	if err != nil {
+		return err
+	}
+	err = session.Initialize(ctx) // fences the previous owner of shipper-0
+	if err != nil {
+		return err
+	}
+
+	batch, err := orders.Poll(ctx, 100)
+	if err != nil {
+		return err
+	}
+	err = session.Begin(ctx)
+	if err != nil {
+		return err
+	}
+	err = orders.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch.Records...)...)
+	if err != nil {
+		return err
+	}
+	for _, order := range batch.Records {
+		shipments.Produce(ctx, &kgo.Record{Key: order.Key, Value: order.Value}, nil)
+	}
+	return session.Commit(ctx) // nil: the orders are finished, and their shipments are committed
+}
+
+// preparePayment is the README's writer.
+func preparePayment(ctx context.Context, session *txnsession.Session, save func(string) error) error {
+	payments, err := producer.New(session, kgo.DefaultProduceTopic("payments"))
+	if err != nil {
+		return err
+	}
+	err = session.Begin(ctx)
+	if err != nil {
+		return err
+	}
+	payments.Produce(ctx, kgo.StringRecord("12 euros"), nil)
+	prepared, err := session.Prepare(ctx) // the records are on the brokers, but not committed
+	if err != nil {
+		return err
+	}
+	return save(prepared.String())
+}
+
+// commitSaved is the README's committer.
+func commitSaved(ctx context.Context, nc *netclient.Client, saved []byte) error {
+	var prepared txnsession.PreparedTxn
+	err := prepared.UnmarshalText(saved)
+	if err != nil {
+		return err
+	}
+	session, err := txnsession.ResumePrepared(nc, prepared) // needs no producer, and fences nobody
+	if err != nil {
+		return err
+	}
+	defer session.Close(ctx)
+	return session.Commit(ctx)
+}
+
+// billOrders is the README's loop.
+func billOrders(ctx context.Context, nc *netclient.Client, billFor func(*kgo.Record) []byte) error {
 	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("billing", []string{"orders"}),
 		func(ctx context.Context, tx *txnloop.Tx, orders []*kgo.Record) error {
 			for _, o := range orders {
@@ -44,102 +116,70 @@ func readmeLoop(ctx context.Context, billFor func(*kgo.Record) []byte, brokers .
 	return loop.Run(ctx) // until ctx is canceled
 }
 
-// readme is the second program of the README.
-func readme(ctx context.Context, brokers ...string) error {
-	nc, err := netclient.New(kgo.SeedBrokers(brokers...)) // shared by any number of sessions
-	if err != nil {
-		return err
-	}
-	defer nc.Close()
-	session, err := txnsession.New(nc, "orders-0")
-	if err != nil {
-		return err
-	}
-	defer session.Close(ctx) // aborts an open transaction
-	orders, err := producer.New(session, kgo.DefaultProduceTopic("orders"))
-	if err != nil {
-		return err
-	}
-	defer orders.Close(ctx)
+func TestReadmeRunsEmbedded(t *testing.T) { followReadme(t, "") }
 
-	err = session.Initialize(ctx) // fences the previous owner of orders-0
-	if err != nil {
-		return err
-	}
-	err = session.Begin(ctx)
-	if err != nil {
-		return err
-	}
-	orders.Produce(ctx, kgo.StringRecord("two coffees"), nil)
-	orders.Produce(ctx, kgo.StringRecord("one cake"), nil)
-	return session.Commit(ctx) // nil: both records are written and committed
+// The README's topics, groups and transactional IDs have fixed names, so the test needs a Kafka of its own.
+func TestReadmeRunsOnRealKafka(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.ShareGroups)
+	followReadme(t, strings.Join(kafkatest.Own(t, kafkatest.Latest()).Seeds(), ","))
 }
 
-// billUntilCake runs the README's loop until it has billed the last order of the README's session.
-func billUntilCake(ctx context.Context, brokers []string) error {
+// followReadme runs all of the README's snippets on one cluster, whose topic "orders" has one order.
+func followReadme(t *testing.T, brokers string) {
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	cluster, err := examplekit.Open(ctx, brokers)
+	require.NoError(t, err)
+	defer cluster.Close()
+	require.NoError(t, cluster.CreateTopics(ctx, 1, nil, "orders", "shipments", "payments", "bills"))
+	nc, err := netclient.New(cluster.Opts()...)
+	require.NoError(t, err)
+	defer nc.Close()
+	input, err := kgo.NewClient(cluster.Opts()...)
+	require.NoError(t, err)
+	defer input.Close()
+	require.NoError(t, input.ProduceSync(ctx, &kgo.Record{Topic: "orders", Value: []byte("one cake")}).FirstErr())
+	requireCommitted := func(topic string, want ...string) {
+		t.Helper()
+		records, err := cluster.ReadResult(ctx, topic)
+		require.NoError(t, err)
+		require.Equal(t, want, testkit.Values(records))
+	}
+
+	require.NoError(t, shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil))
+	settings := map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+	require.NoError(t, shareconsumer.SetGroupConfig(ctx, nc, "shipping", settings))
+	require.NoError(t, shipBatch(ctx, strings.Split(cluster.Brokers(), ",")))
+	requireCommitted("shipments", "one cake")
+
+	require.NoError(t, commitSaved(ctx, nc, prepareAndDie(ctx, t, cluster)))
+	requireCommitted("payments", "12 euros")
+
 	running, stop := context.WithCancel(ctx)
 	defer stop()
-	billFor := func(order *kgo.Record) []byte {
-		if string(order.Value) == "one cake" {
-			stop()
-		}
+	require.NoError(t, billOrders(running, nc, func(order *kgo.Record) []byte {
+		stop()
 		return fmt.Appendf(nil, "a bill for %s", order.Value)
-	}
-	return readmeLoop(running, billFor, brokers...)
+	}))
+	requireCommitted("bills", "a bill for one cake")
 }
 
-func Example() {
-	ctx := context.Background()
-	cluster, err := examplekit.Open(ctx, "")
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	defer cluster.Close()
-	if err := cluster.CreateTopics(ctx, 1, nil, "orders", "bills"); err != nil {
-		fmt.Println(err)
-		return
-	}
-	if err := readme(ctx, strings.Split(cluster.Brokers(), ",")[0]); err != nil {
-		fmt.Println(err)
-		return
-	}
-	if err := billUntilCake(ctx, strings.Split(cluster.Brokers(), ",")); err != nil {
-		fmt.Println(err)
-		return
-	}
-	records, err := cluster.ReadCommitted(ctx, "bills")
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
-	for _, r := range records {
-		fmt.Println(string(r.Value))
-	}
-	// Output:
-	// a bill for two coffees
-	// a bill for one cake
-}
-
-// The README's topics, group and transactional ID have fixed names, so the test needs a Kafka of its own.
-func TestReadmeRunsOnRealKafka(t *testing.T) {
-	brokers := kafkatest.Own(t, kafkatest.Latest()).Seeds()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
-	cluster, err := examplekit.Open(ctx, strings.Join(brokers, ","))
+// prepareAndDie runs the README's writer, cuts its connections, and returns what it has saved.
+func prepareAndDie(ctx context.Context, t *testing.T, cluster *examplekit.Cluster) (saved []byte) {
+	var plug examplekit.Plug
+	nc, err := netclient.New(append(cluster.Opts(), plug.Dialer())...)
 	require.NoError(t, err)
-	defer cluster.Close()
-	require.NoError(t, cluster.CreateTopics(ctx, 1, nil, "orders", "bills"))
-
-	require.NoError(t, readme(ctx, brokers...))
-	orders, err := cluster.ReadResult(ctx, "orders")
+	defer nc.Close()
+	session, err := txnsession.New(nc, "payer-0")
 	require.NoError(t, err)
-	require.Equal(t, []string{"two coffees", "one cake"}, testkit.Values(orders))
-
-	require.NoError(t, billUntilCake(ctx, brokers))
-	bills, err := cluster.ReadResult(ctx, "bills")
-	require.NoError(t, err)
-	require.Equal(t, []string{"a bill for two coffees", "a bill for one cake"}, testkit.Values(bills))
+	defer session.Close(ctx)
+	require.NoError(t, session.Initialize(ctx))
+	require.NoError(t, preparePayment(ctx, session, func(text string) error {
+		saved = []byte(text)
+		return nil
+	}))
+	plug.Pull()
+	return saved
 }
 
 // TestReadmeHasThisProgram compares the README's code with the program here, which also

@@ -1,3 +1,3 @@
-// Package install tests that the README's install lines work in a new module, from the working tree and
+// Package install tests that the manual's install lines work in a new module, from the working tree and
 // from git. The tests compile the module again, so only .ci/recompile runs them.
 package install

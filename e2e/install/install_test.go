@@ -35,13 +35,34 @@ var copied = map[string][]string{
 	"twophase":         {"twophase/bank.go", "twophase/journal.go"},
 }
 
-// The README's install line must be all that a new module needs to build the getting-started
+func TestReadmeCommandsAreEnoughToBuildFromAClone(t *testing.T) {
+	testkit.Recompiles(t)
+	t.Chdir(root)
+	commands := regexp.MustCompile(`(?m)^go (mod .+)$`).FindAllSubmatch(read(t, "README.md"), -1)
+	require.NotEmpty(t, commands, "the README does not say how to use a clone")
+	clone, err := os.Getwd()
+	require.NoError(t, err)
+	parent := t.TempDir()
+	require.NoError(t, os.Symlink(clone, filepath.Join(parent, "ktxn")))
+
+	app := filepath.Join(parent, "shop")
+	write(t, filepath.Join(app, "order", "main.go"), read(t, "examples/billing/order/main.go"))
+	write(t, filepath.Join(app, "billing", "main.go"), read(t, "examples/billing/main.go"))
+	goCommand(t, app, "mod", "init", "example.com/shop")
+	for _, command := range commands {
+		goCommand(t, app, strings.Fields(string(command[1]))...)
+	}
+	goCommand(t, app, "build", "./...")
+	requireOnlyLibraryDependencies(t, app)
+}
+
+// Where go get finds the module, that must be all that a new module needs to build the getting-started
 // service, the copied examples, which may import nothing internal, and any public package.
 func TestInstallLineIsEnoughToBuild(t *testing.T) {
 	testkit.Recompiles(t)
 	t.Chdir(root)
-	line := regexp.MustCompile(`(?m)^go (get \S+)$`).FindSubmatch(read(t, "README.md"))
-	require.NotNil(t, line, "the README has no install line")
+	line := regexp.MustCompile(`(?m)^go (get \S+)$`).FindSubmatch(read(t, "docs/getting-started.md"))
+	require.NotNil(t, line, "Getting started has no install line")
 
 	// Dependencies come from the download cache, so the test needs no network.
 	useFreshModuleCache(t, "file://"+publish(t), downloadCache(t))

@@ -163,7 +163,12 @@ func TestLinksLeadSomewhere(t *testing.T) {
 }
 
 func TestEveryPageIsInAnIndex(t *testing.T) {
-	indexes := map[string]string{"docs": "README.md", "docs/recipes": "docs/recipes.md", "docs/reference": "docs/reference/README.md"}
+	indexes := map[string]string{
+		"docs":           "README.md",
+		"docs/recipes":   "docs/recipes.md",
+		"docs/reference": "docs/reference/README.md",
+		"docs/internals": "docs/internals/README.md",
+	}
 	all := pages(t)
 	for name := range all {
 		index, ok := indexes[filepath.Dir(name)]
