@@ -27,7 +27,7 @@ type guest struct {
 	isPrinted bool
 }
 
-func guests(against string) []guest {
+func guests() []guest {
 	outbox := func(name string, on setting, args ...string) guest {
 		return guest{name: "outbox/" + name, prefix: "outbox/" + path.Base(name), command: "outbox", args: args, label: on.label}
 	}
@@ -37,7 +37,7 @@ func guests(against string) []guest {
 		outbox("drain/2ms", near, "-replicated", "-scale", "0.5", "-rows", defaultDrains),
 		outbox("tv2", oneNode, "-rows", fixedDrains+"|^(watermill|backlog|latency|inbox/|idle)"),
 		outbox("2ms", near, "-replicated", "-scale", "0.5", "-rows", "^(drain/(5000|20000)|latency)$"),
-		outbox("earlier", oneNode, "-against", against, "-rows", "^(drain/|backlog|latency|inbox|idle)"),
+		outbox("inbox-on/tv2", oneNode, "-rows", "^inbox-on/"),
 		{name: "outbox/crowded", command: "outbox", args: []string{"-crowded"}, isPrinted: true},
 		{name: "outage", command: "outage", isPrinted: true},
 	}

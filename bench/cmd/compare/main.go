@@ -1,6 +1,6 @@
 // Command compare measures ktxn and other clients in turn on a real Kafka, prints a table
 // of the ratios and draws a plot. bench/run builds and starts it, and
-// docs/reference/benchmarks.md explains the method.
+// bench/METHOD.md explains the method.
 package main
 
 import (
@@ -40,7 +40,7 @@ func main() {
 	flag.StringVar(&cfg.peers, "peers", "kgo,librdkafka,goka,java", "the `workers` to compare with; kgo also sends raw requests, and java has all JVM peers")
 	flag.StringVar(&cfg.against, "against", "", "also compare with ktxn as of `commit`")
 	flag.BoolVar(&cfg.list, "list", false, "print the names of the chosen rows, and measure nothing")
-	flag.BoolVar(&cfg.publish, "publish", false, "measure all rows or those of -rows, also against the last release, and update bench/results.jsonl and the docs")
+	flag.BoolVar(&cfg.publish, "publish", false, "measure all rows or those of -rows, and update bench/results.jsonl and the docs")
 	flag.IntVar(&cfg.rounds, "rounds", 0, "rounds of each row (default 10, and 3 for the slowest rows)")
 	flag.StringVar(&cfg.brokers, "brokers", "", "use the Kafka at `host:port,...` instead of starting one")
 	flag.DurationVar(&cfg.warmUp, "warm-up", 50*time.Second, "how long to warm up a single node; a replicated cluster gets a fifth")

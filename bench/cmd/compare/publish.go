@@ -16,14 +16,12 @@ import (
 	"github.com/ktxn/ktxn/bench/internal/result"
 )
 
-// lastRelease is what -publish compares with.
-const lastRelease = "1185f17c"
-
 // publish measures rows, unless it is given their files. They replace those of the same name in the published
 // results, from which it then makes the docs' tables and plot. What was measured is kept even if another row fails.
 func publish(ctx context.Context, cfg config, files []string) error {
-	if cfg.list || cfg.brokers != "" || cfg.profile != "" || cfg.rounds != 0 {
-		return errors.New("-publish follows the documented method, so it cannot be combined with -list, -brokers, -profile or -rounds")
+	changesMethod := cfg.brokers != "" || cfg.profile != "" || cfg.rounds != 0 || cfg.against != ""
+	if cfg.list || changesMethod {
+		return errors.New("-publish follows the documented method, so it cannot be combined with -list, -brokers, -profile, -rounds or -against")
 	}
 	var failed error
 	if len(files) == 0 {
@@ -58,9 +56,8 @@ func measureForDocs(ctx context.Context, cfg config) (failed error) {
 	if err != nil {
 		return fmt.Errorf("-rows: %w", err)
 	}
-	cfg.against = cmp.Or(cfg.against, lastRelease)
 	rows := slices.DeleteFunc(allRows(), func(r row) bool { return !names.MatchString(r.name) })
-	others := slices.DeleteFunc(guests(cfg.against), func(g guest) bool { return !names.MatchString(g.name) })
+	others := slices.DeleteFunc(guests(), func(g guest) bool { return !names.MatchString(g.name) })
 	if len(rows)+len(others) == 0 {
 		return fmt.Errorf("no row matches %q; bench/README.md has their names", cfg.rows)
 	}

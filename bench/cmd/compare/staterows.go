@@ -47,10 +47,10 @@ func slowCounts() row {
 }
 
 // tableLatency has one partition. More would make each commit slower, which hides the time that a member
-// waits between commits.
+// waits between commits. In the ramp-up, the turn's new member joins the group and restores its table.
 func tableLatency() row {
 	r := newLoopRow("state/latency", "end-to-end latency with a table, "+count(tableRate, "record")+"/s",
-		worker.Job{Kind: worker.Follow, Rate: tableRate, Keys: fewKeys}, commitsSooner, stateless)
+		worker.Job{Kind: worker.Follow, Rate: tableRate, Keys: fewKeys, RampUp: 5 * time.Second}, commitsSooner, stateless)
 	r.metric, r.partitions = result.Latency, 1
 	return r.lasting(2 * time.Second)
 }

@@ -75,7 +75,7 @@ func startBackground(ctx context.Context, job worker.Job, topic string, partitio
 // measureLatency writes to the input of a running loop. A record's latency is from the broker's
 // acknowledgement of the input until a read_committed consumer has the output.
 func measureLatency(ctx context.Context, job worker.Job, output *topic.Topic) (worker.Sample, error) {
-	ctx, cancel := context.WithTimeout(ctx, job.Duration+latencyTimeout)
+	ctx, cancel := context.WithTimeout(ctx, job.RampUp+job.Duration+latencyTimeout)
 	defer cancel()
 	reader, err := output.Reader(ctx)
 	if err != nil {
@@ -85,7 +85,8 @@ func measureLatency(ctx context.Context, job worker.Job, output *topic.Topic) (w
 
 	recordsIn := func(d time.Duration) int { return int(d * time.Duration(job.Rate) / time.Second) }
 	margin := recordsIn(latencyMargin)
-	n := recordsIn(job.Duration) + 2*margin
+	first := recordsIn(job.RampUp) + margin
+	n := first + recordsIn(job.Duration) + margin
 	written, read := make([]time.Time, n), make([]time.Time, n)
 	both, ctx := errgroup.WithContext(ctx)
 	both.Go(func() error { return writeNumbered(ctx, job, written) })
@@ -93,8 +94,12 @@ func measureLatency(ctx context.Context, job worker.Job, output *topic.Topic) (w
 	if err := both.Wait(); err != nil {
 		return worker.Sample{}, err
 	}
+	startedLate := job.RampUp > 0 && read[0].After(written[first])
+	if startedLate {
+		return worker.Sample{}, fmt.Errorf("the loop has committed nothing in its ramp-up of %v", job.RampUp)
+	}
 	var latencies []time.Duration
-	for i := margin; i < n-margin; i++ {
+	for i := first; i < n-margin; i++ {
 		latencies = append(latencies, read[i].Sub(written[i]))
 	}
 	slices.Sort(latencies)

@@ -1,6 +1,6 @@
 // Command outbox measures the outbox's relay and the inbox beside their plain counterparts, on PostgreSQL
 // and a Kafka that it starts. It prints Markdown tables.
-// docs/reference/benchmarks-databases.md explains the method.
+// bench/METHOD.md explains the method.
 package main
 
 import (

@@ -3,7 +3,7 @@
 // A page marks each result with two comments. The first calls a method of [published], in the syntax of text/template,
 // and the text between them is its output:
 //
-//	<!-- bench .Ratio "2ms/loop/500" "kgo" -->2.3<!-- end -->
+//	<!-- bench .Ratio "2ms/loop/500" "kgo" -->2.58<!-- end -->
 package pages
 
 import (
@@ -26,7 +26,7 @@ const (
 )
 
 var (
-	patterns = []string{"README.md", "docs/*.md", "docs/reference/*.md"}
+	patterns = []string{"README.md", "docs/*.md", "docs/*/*.md"}
 	marked   = regexp.MustCompile(`(?s)(<!-- bench (.*?) -->)(.*?)<!-- end -->`)
 )
 

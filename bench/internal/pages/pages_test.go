@@ -19,7 +19,7 @@ import (
 func side(name string, units ...int) result.Side {
 	s := result.Side{Name: name, IsEarlier: name == "abc"}
 	for _, n := range units {
-		s.Samples = append(s.Samples, worker.Sample{Units: n, Wall: time.Second, CPU: time.Second, P50: time.Second / time.Duration(n)})
+		s.Samples = append(s.Samples, worker.Sample{Units: n, Wall: time.Second, CPU: time.Second, Memory: n})
 	}
 	return s
 }
@@ -52,25 +52,17 @@ func updated(t *testing.T, readme string) (string, error) {
 
 func TestUpdateReplacesOnlyTheResults(t *testing.T) {
 	for call, want := range map[string]string{
-		`.Ratio "fast" "kgo"`:    "2.0",
-		`.Cost "fast" "kgo"`:     "0.50",
-		`.CPU "fast" "kgo"`:      "0.50",
-		`.Rate "fast"`:           "130,000",
-		`.Seconds "vague" "kgo"`: "1.0",
-		`.P50 "slower" "abc"`:    "10",
+		`.Ratio "fast" "kgo"`:    "2.00",
+		`.Rate "fast"`:           "126,000",
+		`.Seconds "vague" "kgo"`: "1.00",
+		`.Memory "fast" "kgo"`:   "63.0",
 		`.Worst "speed" ".*"`:    "0.50",
 		`.Worst "delay" "a|b"`:   "4.0",
 		`.Table "printed"`:       "\n\n| a |\n|---|\n\n",
-		`.Earlier "fast" 0.9`:    "\n\nThere is no such row.\n\n",
-		`.Origins`:               "\n\n| rows | commit | machine |\n|---|---|---|\n| 3 | def | m |\n| 1 |  |  |\n\n",
-		`.Ratios "fast|vague"`:   "\n\n| row | peer | ratio (range) |\n|---|---|---|\n| fast | kgo | **2.00** (2.00 to 2.00) |\n\n",
-		`.Earlier ".*" 0.9`: "\n\n| row | peer | ratio (range) | ktxn / peer |\n|---|---|---|---|\n" +
-			"| slower | abc | **0.80** (0.80 to 0.80) | 80.0 / 100 a second |\n\n",
-		`.WithEarlier "slower|vague"`: "\n\n| row | peer | ratio (range) | ktxn / peer | CPU, µs | rounds |\n|---|---|---|---|---|---|\n" +
-			"| slower | kgo | **0.80** (0.80 to 0.80) | 80.0 / 100 a second | 12,500 / 10,000 | 1 |\n" +
-			"|  | abc | **0.80** (0.80 to 0.80) | 80.0 / 100 a second | 12,500 / 10,000 | 1 |\n\n",
-		`.Table "slower"`: "\n\n| row | peer | ratio (range) | ktxn / peer | CPU, µs | rounds |\n|---|---|---|---|---|---|\n" +
-			"| slower | kgo | **0.80** (0.80 to 0.80) | 80.0 / 100 a second | 12,500 / 10,000 | 1 |\n\n",
+		`.Machines`:              "m",
+		`.Rates "fast|vague"`:    "\n\n| row | ktxn |\n|---|---|\n| fast | 126,000 a second |\n| vague | 10.0 a second |\n\n",
+		`.Table "slower|vague"`: "\n\n| row | peer | ratio (range) | ktxn / peer | CPU, µs | memory, KB | rounds |\n|---|---|---|---|---|---|---|\n" +
+			"| slower | kgo | **0.80** (0.80 to 0.80) | 80.0 / 100 a second | 12,500 / 10,000 | 0.08 / 0.10 | 1 |\n\n",
 	} {
 		page := func(text string) string {
 			return "before <!-- bench " + call + " -->" + text + "<!-- end --> after"
@@ -83,13 +75,13 @@ func TestUpdateReplacesOnlyTheResults(t *testing.T) {
 
 func TestUpdateLeavesAPageWithABadResultAlone(t *testing.T) {
 	for call, want := range map[string]string{
-		`.Ratio "fast" "Java"`:         "no telling ratio",
-		`.Ratio "vague" "kgo"`:         "no telling ratio",
-		`.P50 "fast" "Java"`:           "no samples",
-		`.Table "fas"`:                 "nothing to show",
-		`.Worst "buffer" ".*"`:         "no value",
-		`.Nothing`:                     "Nothing",
-		`.Origins --> text <!-- bench`: "lacks its",
+		`.Ratio "fast" "Java"`:          "no telling ratio",
+		`.Ratio "vague" "kgo"`:          "no telling ratio",
+		`.Memory "fast" "Java"`:         "no samples",
+		`.Table "fas"`:                  "nothing to show",
+		`.Worst "buffer" ".*"`:          "no value",
+		`.Nothing`:                      "Nothing",
+		`.Machines --> text <!-- bench`: "lacks its",
 	} {
 		page := "<!-- bench " + call + " -->old<!-- end -->"
 		got, err := updated(t, page)

@@ -13,7 +13,7 @@ import (
 )
 
 // published has the methods that pages call. Those that return a table take a regular expression for the whole names of
-// its rows.
+// its rows. A single result is rounded as in the tables, so that a reader finds the same number there.
 type published struct {
 	rows      []result.Row
 	scorecard string
@@ -27,52 +27,19 @@ func (p published) Table(names string) (string, error) {
 	})
 }
 
-// Ratios has only the ratios of some rows.
-func (p published) Ratios(names string) (string, error) {
-	return p.table(names, func(rows []result.Row) string { return result.RatioTable(Telling(rows)) })
-}
+// Rates has only ktxn's own rate in some rows.
+func (p published) Rates(names string) (string, error) { return p.table(names, result.RateTable) }
 
-// Earlier compares some rows with the last release, if their ratio is below a limit.
-func (p published) Earlier(names string, below float64) (string, error) {
-	return p.table(names, func(rows []result.Row) string {
-		rows = withPeers(rows, func(r result.Row, peer result.Side) bool {
-			if !peer.IsEarlier || !r.HasRatios() {
-				return false
-			}
-			mid, _, _ := r.Ratio(peer)
-			return mid < below
-		})
-		if table := result.ShortTable(rows); table != "" {
-			return table
-		}
-		return "There is no such row."
-	})
-}
-
-// WithEarlier is Table with the last release among the peers, whatever its ratio.
-func (p published) WithEarlier(names string) (string, error) {
-	return p.table(names, func(rows []result.Row) string {
-		return result.PageTable(withPeers(rows, func(r result.Row, peer result.Side) bool {
-			return r.HasRatios() && (peer.IsEarlier || !r.IsVague(peer))
-		}))
-	})
-}
-
-// Origins says how many rows come from which commit and machine.
-func (p published) Origins() string {
-	var origins []result.Origin
-	counts := make(map[result.Origin]int)
+// Machines lists the machines on which the rows were measured.
+func (p published) Machines() string {
+	var machines []string
 	for _, r := range p.rows {
-		if counts[r.Origin]++; counts[r.Origin] == 1 {
-			origins = append(origins, r.Origin)
+		machine := r.Origin.Machine
+		if machine != "" && !slices.Contains(machines, machine) {
+			machines = append(machines, machine)
 		}
 	}
-	var table strings.Builder
-	table.WriteString("| rows | commit | machine |\n|---|---|---|\n")
-	for _, o := range origins {
-		fmt.Fprintf(&table, "| %d | %s | %s |\n", counts[o], o.Commit, o.Machine)
-	}
-	return block(table.String())
+	return strings.Join(machines, "; ")
 }
 
 // Ratio is how many times better ktxn is than a peer.
@@ -83,30 +50,17 @@ func (p published) Ratio(name, peer string) (string, error) {
 	})
 }
 
-// Cost is the inverse of Ratio, such as how many times longer ktxn takes.
-func (p published) Cost(name, peer string) (string, error) {
-	return p.number(name, peer, func(r result.Row, s result.Side) float64 {
-		mid, _, _ := r.Ratio(s)
-		return 1 / mid
-	})
-}
-
-// CPU is how many times more CPU time ktxn uses than a peer.
-func (p published) CPU(name, peer string) (string, error) {
-	return p.number(name, peer, func(r result.Row, s result.Side) float64 { return r.CPU(r.Sides[0]) / r.CPU(s) })
-}
-
 // Rate is ktxn's units per second.
 func (p published) Rate(name string) (string, error) { return p.number(name, "ktxn", result.Row.Rate) }
 
-// Seconds is the duration of a side's turn. The side may be an earlier commit.
+// Seconds is the duration of a side's turn.
 func (p published) Seconds(name, side string) (string, error) {
 	return p.median(name, side, result.Row.Seconds)
 }
 
-// P50 is a side's median latency in milliseconds. The side may be an earlier commit.
-func (p published) P50(name, side string) (string, error) {
-	return p.median(name, side, result.Row.P50)
+// Memory is a side's memory in KB.
+func (p published) Memory(name, side string) (string, error) {
+	return p.median(name, side, result.Row.Kilobytes)
 }
 
 // Worst is the worst value in a column of txnloop's scorecard, among the workloads whose names match.
@@ -139,22 +93,18 @@ func (p published) Worst(column, workloads string) (string, error) {
 }
 
 // Telling returns the rows without earlier commits, and without the ratios that are too vague to publish.
-func Telling(rows []result.Row) []result.Row {
-	return withPeers(rows, func(r result.Row, peer result.Side) bool {
-		return !peer.IsEarlier && (!r.HasRatios() || !r.IsVague(peer))
-	})
-}
-
-// withPeers removes the other peers, and the rows that need one and have none left.
-func withPeers(rows []result.Row, keep func(result.Row, result.Side) bool) (kept []result.Row) {
+// It leaves out a row that needs a peer and has none left.
+func Telling(rows []result.Row) (kept []result.Row) {
 	for _, r := range rows {
-		if len(r.Sides) > 0 {
-			peers := slices.DeleteFunc(slices.Clone(r.Sides[1:]), func(s result.Side) bool { return !keep(r, s) })
+		r = r.WithoutEarlier()
+		if r.HasRatios() {
+			peers := slices.DeleteFunc(slices.Clone(r.Sides[1:]), r.IsVague)
+			if len(peers) == 0 {
+				continue
+			}
 			r.Sides = slices.Concat(r.Sides[:1], peers)
 		}
-		if len(r.Sides) > 1 || !r.HasRatios() {
-			kept = append(kept, r)
-		}
+		kept = append(kept, r)
 	}
 	return kept
 }
@@ -190,7 +140,7 @@ func block(table string) string { return "\n\n" + strings.TrimSpace(table) + "\n
 func (p published) number(name, side string, of func(result.Row, result.Side) float64) (string, error) {
 	for _, r := range Telling(p.rows) {
 		if i := slices.IndexFunc(r.Sides, func(s result.Side) bool { return s.Name == side }); r.Name == name && r.HasRatios() && i >= 0 {
-			return twoDigits(of(r, r.Sides[i])), nil
+			return result.Number(of(r, r.Sides[i])), nil
 		}
 	}
 	return "", fmt.Errorf("the results have no telling ratio in row %q for %q", name, side)
@@ -200,7 +150,7 @@ func (p published) number(name, side string, of func(result.Row, result.Side) fl
 func (p published) median(name, side string, of func(result.Row, result.Side) float64) (string, error) {
 	for _, r := range p.rows {
 		if i := slices.IndexFunc(r.Sides, func(s result.Side) bool { return s.Name == side }); r.Name == name && r.HasRatios() && i >= 0 {
-			return twoDigits(of(r, r.Sides[i])), nil
+			return result.Number(of(r, r.Sides[i])), nil
 		}
 	}
 	return "", fmt.Errorf("the results have no samples in row %q for %q", name, side)

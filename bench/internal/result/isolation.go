@@ -38,8 +38,8 @@ func (s Side) isolationCells(p99 func(worker.TenantP99) time.Duration) []string 
 		ratios[i] = troubled(pair) / calm(pair)
 	}
 	return []string{
-		fmt.Sprintf("**%s** (%s to %s)", number(median(ratios)), number(slices.Min(ratios)), number(slices.Max(ratios))),
-		number(s.median(troubled)) + " / " + number(s.median(calm)),
+		fmt.Sprintf("**%s** (%s to %s)", Number(median(ratios)), Number(slices.Min(ratios)), Number(slices.Max(ratios))),
+		Number(s.median(troubled)) + " / " + Number(s.median(calm)),
 		strconv.Itoa(len(ratios)),
 	}
 }

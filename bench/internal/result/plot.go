@@ -75,7 +75,7 @@ type mark struct {
 	y, mid, low, high float64
 }
 
-func (m mark) label() string { return number(m.mid) + " × " + m.peer }
+func (m mark) label() string { return Number(m.mid) + " × " + m.peer }
 
 // labelGap is the space on each side of a label.
 const labelGap vg.Length = 6

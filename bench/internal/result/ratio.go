@@ -51,14 +51,12 @@ func (Row) Seconds(side Side) float64 {
 	return side.median(func(s worker.Sample) float64 { return s.Wall.Seconds() })
 }
 
-// P50 returns the median of a side's p50 latencies, in milliseconds.
-func (Row) P50(side Side) float64 {
-	return side.median(func(s worker.Sample) float64 { return s.P50.Seconds() * 1e3 })
-}
+// Kilobytes returns a side's median of memory.
+func (Row) Kilobytes(side Side) float64 { return side.median(kilobytes) }
 
-// CPU returns a side's median of CPU microseconds per unit.
-func (r Row) CPU(side Side) float64 { return side.median(r.cpu) }
+func kilobytes(s worker.Sample) float64 { return float64(s.Memory) / 1e3 }
 
+// cpu returns the CPU microseconds per unit.
 func (r Row) cpu(s worker.Sample) float64 { return s.CPU.Seconds() * 1e6 / r.units(s) }
 
 // median returns the median of a metric over the rounds.

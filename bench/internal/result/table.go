@@ -18,8 +18,15 @@ func Table(rows []Row) string { return table(rows, len(columns)) }
 // ShortTable is Table without the columns after the row's own metric.
 func ShortTable(rows []Row) string { return table(rows, 4) }
 
-// RatioTable is Table without the columns after the ratio.
-func RatioTable(rows []Row) string { return table(rows, 3) }
+// RateTable returns a Markdown table of ktxn's own rates, without peers.
+func RateTable(rows []Row) string {
+	var lines [][]string
+	for _, r := range withRatios(rows) {
+		rate := r.Rate(r.Sides[0])
+		lines = append(lines, []string{r.Title, Number(rate) + " a second"})
+	}
+	return markdown([]string{"row", "ktxn"}, lines)
+}
 
 // PageTable is Table without the columns that are empty, or that have the usual ten rounds in every line.
 func PageTable(rows []Row) string {
@@ -88,9 +95,9 @@ func (r Row) cells(peer Side) []string {
 		if ours == 0 && theirs == 0 {
 			return ""
 		}
-		return number(ours) + " / " + number(theirs)
+		return Number(ours) + " / " + Number(theirs)
 	}
-	memory := both(func(s worker.Sample) float64 { return float64(s.Memory) / 1e3 })
+	memory := both(kilobytes)
 	p99 := both(func(s worker.Sample) float64 { return s.P99.Seconds() * 1e3 })
 	var metric string
 	switch r.Metric {
@@ -102,6 +109,7 @@ func (r Row) cells(peer Side) []string {
 		metric = both(func(s worker.Sample) float64 { return r.cost(s) * 1e3 }) + " ms"
 	case Latency:
 		metric = "p50 " + both(func(s worker.Sample) float64 { return r.cost(s) * 1e3 }) + " ms, p99 " + p99 + " ms"
+		p99 = ""
 	case RecordRate:
 		metric = both(func(s worker.Sample) float64 { return r.rate(s) / 1e6 }) + " M records/s"
 	default:
@@ -110,7 +118,7 @@ func (r Row) cells(peer Side) []string {
 	mid, low, high := r.Ratio(peer)
 	return []string{
 		peer.Name,
-		fmt.Sprintf("**%s** (%s to %s)", number(mid), number(low), number(high)),
+		fmt.Sprintf("**%s** (%s to %s)", Number(mid), Number(low), Number(high)),
 		metric,
 		p99,
 		both(r.cpu),
@@ -120,8 +128,8 @@ func (r Row) cells(peer Side) []string {
 	}
 }
 
-// number rounds to three digits and at most two decimals. 0 means not measured.
-func number(x float64) string {
+// Number rounds to three digits and at most two decimals. 0 means not measured.
+func Number(x float64) string {
 	switch {
 	case x == 0:
 		return "-"

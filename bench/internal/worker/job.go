@@ -28,7 +28,8 @@ const (
 	// that is Duration later. Its unit is a record.
 	Copy Kind = "copy"
 	// Follow starts to copy Input to Topic, unless an earlier job has, and returns immediately.
-	// The caller measures the latency. If Keys is set, the loop also counts the records of each key.
+	// The caller measures the latency. If Keys is set, the loop also counts the records of each key,
+	// and each job restarts it.
 	Follow Kind = "follow"
 	// Share commits Transactions transactions that copy Input to Topic, in a share group of IDs
 	// members. Its unit is a record.
@@ -75,7 +76,7 @@ type Job struct {
 
 	Input   string        `json:"input"`   // the topic that a loop reads
 	Backlog int           `json:"backlog"` // the number of records in Input
-	RampUp  time.Duration `json:"ramp_up"` // the time after a job's first commit that is not measured
+	RampUp  time.Duration `json:"ramp_up"` // the time after a job's first commit, or Follow's first input, that is not measured
 	// Keep suspends the loop between jobs. Otherwise each job starts a new group.
 	Keep  bool `json:"keep"`
 	Rekey bool `json:"rekey"` // the output gets new keys, which spread it over all partitions

@@ -54,6 +54,13 @@ func (w *worker) copy(ctx context.Context, job Job) (Sample, error) {
 }
 
 func (w *worker) follow(ctx context.Context, job Job) error {
+	// While the peers had their turns, the idle member's table has saved up commits, which would spare it the
+	// waits of sustained input. A new member has saved none.
+	if job.CountsWhileFollowing() {
+		if _, err := w.stopLoop(); err != nil {
+			return err
+		}
+	}
 	if err := w.runLoop(ctx, job, nil); err != nil {
 		return err
 	}

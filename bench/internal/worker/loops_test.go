@@ -76,3 +76,24 @@ func TestFailedLoopFailsTheJob(t *testing.T) {
 		require.ErrorIs(t, err, io.ErrClosedPipe)
 	})
 }
+
+// counter counts how often its loop is started.
+type counter struct {
+	client
+
+	starts atomic.Int64
+}
+
+func (c *counter) Count(ctx context.Context, _ worker.Job, _ *worker.Meter) error {
+	c.starts.Add(1)
+	<-ctx.Done()
+	return nil
+}
+
+func TestFollowRestartsALoopWithATableForEachJob(t *testing.T) {
+	var c counter
+	job := worker.Job{Kind: worker.Follow, Keys: 10}
+	_, err := serveWith(t, &c, job, job, job)
+	require.NoError(t, err)
+	require.EqualValues(t, 3, c.starts.Load())
+}
