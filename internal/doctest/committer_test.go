@@ -91,6 +91,49 @@ func startWriter(ctx context.Context, nc *netclient.Client, db store, name strin
 	return pool, nil
 }
 
+// A batchSource returns a batch that is due to be written. It waits until there is one, or ctx is done.
+type batchSource func(ctx context.Context) (batchID string, batch []*kgo.Record, err error)
+
+func runWriter(ctx context.Context, nc *netclient.Client, db store, name string, next batchSource) error {
+	for {
+		err := writeBatches(ctx, nc, db, name, next)
+		if ctx.Err() != nil {
+			return nil // a shutdown
+		}
+		if mayBeTakenOver(err) {
+			return err
+		}
+		slog.Warn("restarting the writer", "err", err)
+		backOff(ctx)
+	}
+}
+
+func writeBatches(ctx context.Context, nc *netclient.Client, db store, name string, next batchSource) error {
+	pool, err := startWriter(ctx, nc, db, name)
+	if err != nil {
+		return err
+	}
+	defer pool.Close(ctx)
+	for {
+		batchID, batch, err := next(ctx)
+		if err != nil {
+			return err
+		}
+		if err := prepareBatch(ctx, pool, db, batchID, batch); err != nil {
+			return err
+		}
+	}
+}
+
+func runCommitter(ctx context.Context, nc *netclient.Client, db store) {
+	for ctx.Err() == nil {
+		if err := commitStored(ctx, nc, db); err != nil {
+			slog.Warn("transactions are still pending", "err", err)
+		}
+		backOff(ctx)
+	}
+}
+
 // textStore keeps transactions in their text form.
 type textStore struct {
 	pending  []string

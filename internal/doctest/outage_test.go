@@ -127,7 +127,7 @@ func TestAtLeastOnceSamplesOutlastAnOutageOfTheirDestination(t *testing.T) {
 		},
 		"archive": func(ctx context.Context, nc *netclient.Client, upload uploader) error {
 			newTask := func() sharesink.Task { return &archive{upload: upload} }
-			worker, err := sharesink.New(nc, sharesink.Config{Group: "billing", Topics: []string{"orders"}}, newTask)
+			worker, err := sharesink.New(nc, sharesink.Config{Group: "notifications", Topics: []string{"orders"}}, newTask)
 			if err != nil {
 				return err
 			}
@@ -136,7 +136,7 @@ func TestAtLeastOnceSamplesOutlastAnOutageOfTheirDestination(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(t *testing.T, e *env) {
-				e.startAtEarliest("billing")
+				e.startAtEarliest("notifications")
 				e.write("tea", "cake")
 				backAt := time.Now().Add(outage.PastRetries)
 				var uploaded []string
@@ -157,7 +157,7 @@ func TestAtLeastOnceSamplesOutlastAnOutageOfTheirDestination(t *testing.T) {
 func TestBrokerOutageDuringACommitLeavesOneOutput(t *testing.T) {
 	const value = `{"cents":100}`
 	sink := func(ctx context.Context, nc *netclient.Client) error {
-		if err := setUpSink(ctx, nc); err != nil {
+		if err := setUpGroup(ctx, nc, "invoices"); err != nil {
 			return err
 		}
 		return runSink(ctx, nc)

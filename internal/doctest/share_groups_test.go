@@ -19,7 +19,7 @@ import (
 var errBadOrder = errors.New("bad order") // handle wraps it if a retry cannot help
 
 func consumeShared(ctx context.Context, nc *netclient.Client, handle func(context.Context, *shareconsumer.Record) error) error {
-	consumer, err := shareconsumer.New(nc, "billing", shareconsumer.Topics("orders"), shareconsumer.AutoRenew())
+	consumer, err := shareconsumer.New(nc, "notifications", shareconsumer.Topics("orders"), shareconsumer.AutoRenew())
 	if err != nil {
 		return err
 	}
@@ -90,16 +90,6 @@ func runSink(ctx context.Context, nc *netclient.Client) error {
 	return worker.Run(ctx) // until ctx is canceled
 }
 
-func setUpSink(ctx context.Context, nc *netclient.Client) error {
-	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil { // only for ExactlyOnce
-		return err
-	}
-	return shareconsumer.SetGroupConfig(ctx, nc, "invoices", map[string]string{
-		"share.auto.offset.reset": "earliest",
-		"share.isolation.level":   "read_committed",
-	})
-}
-
 type archive struct {
 	upload func(context.Context, []string) error
 	lines  []string
@@ -134,7 +124,7 @@ func (e *env) startAtEarliest(group string) {
 
 func TestOnlyUnfinishedRecordsAreRedelivered(t *testing.T) {
 	withCluster(t, func(t *testing.T, e *env) {
-		e.startAtEarliest("billing")
+		e.startAtEarliest("notifications")
 		e.write("good", "bad", "failing")
 		results := map[string]error{"bad": errBadOrder, "failing": errDown}
 		deliveries := make(map[string]int)
@@ -151,11 +141,11 @@ func TestOnlyUnfinishedRecordsAreRedelivered(t *testing.T) {
 func TestClaimLogCommitsARedeliveredRecordOnce(t *testing.T) {
 	withCluster(t, func(t *testing.T, e *env) {
 		ctx := e.timeout(time.Minute)
-		e.startAtEarliest("billing")
+		e.startAtEarliest("notifications")
 		require.NoError(t, shareconsumer.CreateClaimLog(ctx, e.nc, "ktxn-claims", nil))
 		e.write("tea")
 		process := func(id string) *txnsession.Session {
-			consumer, err := shareconsumer.New(e.nc, "billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
+			consumer, err := shareconsumer.New(e.nc, "notifications", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
 			require.NoError(t, err)
 			t.Cleanup(func() { _ = consumer.Close(ctx) }) // may report the lost lock
 			batch, err := consumer.Poll(ctx, 1)
@@ -168,7 +158,7 @@ func TestClaimLogCommitsARedeliveredRecordOnce(t *testing.T) {
 			return session
 		}
 		slow := process("slow")
-		e.cluster.LoseShareState("billing")
+		e.cluster.LoseShareState("notifications")
 		require.NoError(t, process("fast").Commit(ctx))
 		require.ErrorIs(t, slow.Commit(ctx), shareconsumer.ErrDuplicate)
 		require.NoError(t, slow.Abort(ctx))
@@ -194,7 +184,7 @@ func TestSinkSetupReadsEarlierCommittedOrders(t *testing.T) {
 		e.begin(session, "aborted")
 		require.NoError(t, session.Abort(t.Context()))
 		e.write("tea")
-		require.NoError(t, setUpSink(t.Context(), e.nc))
+		require.NoError(t, setUpGroup(t.Context(), e.nc, "invoices"))
 		require.NoError(t, runSink(e.timeout(10*time.Second), e.nc))
 		e.requireCommitted("invoices", "tea")
 	})

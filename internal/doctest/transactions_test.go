@@ -16,6 +16,7 @@ import (
 
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -49,6 +50,20 @@ func writeAll(ctx context.Context, session *txnsession.Session, orders *producer
 		orders.Produce(ctx, r, nil) // Commit reports records that could not be written
 	}
 	return session.Commit(ctx)
+}
+
+func billAndAudit(ctx context.Context, session *txnsession.Session, consumer *shareconsumer.Consumer,
+	bills, audit *producer.Producer, order *shareconsumer.Record,
+) error {
+	if err := session.Begin(ctx); err != nil {
+		return err
+	}
+	if err := consumer.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(order)...); err != nil {
+		return err
+	}
+	bills.Produce(ctx, &kgo.Record{Key: order.Key, Value: order.Value}, nil)
+	audit.Produce(ctx, &kgo.Record{Key: order.Key, Value: []byte("billed")}, nil)
+	return session.Commit(ctx) // all three, or none
 }
 
 func startPool(ctx context.Context, nc *netclient.Client, instance string) (*txnsession.Pool, error) {
@@ -100,6 +115,30 @@ func TestConnectAndWrite(t *testing.T) {
 	require.ErrorIs(t, err, kerr.MessageTooLarge, "Commit reports a failed record")
 	require.NoError(t, session.Abort(t.Context()))
 	(&env{t, cluster, nc}).requireCommitted("orders", "tea", "cake")
+}
+
+func TestProducersAndAShareConsumerShareATransaction(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		ctx := e.timeout(time.Minute)
+		e.write("tea")
+		require.NoError(t, setUpGroup(ctx, e.nc, "shared-billing"))
+		consumer, err := shareconsumer.New(e.nc, "shared-billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
+		require.NoError(t, err)
+		defer consumer.Close(ctx)
+		session := e.initialized("orders-0")
+		bills, err := producer.New(session, kgo.DefaultProduceTopic("bills"))
+		require.NoError(t, err)
+		audit, err := producer.New(session, kgo.DefaultProduceTopic("audit"))
+		require.NoError(t, err)
+		batch, err := consumer.Poll(ctx, 1)
+		require.NoError(t, err)
+		require.NoError(t, billAndAudit(ctx, session, consumer, bills, audit, batch.Records[0]))
+		require.NoError(t, consumer.Close(ctx))
+
+		require.NoError(t, runWorker(ctx, e.nc, "biller-0", billOrder)) // would bill an unacknowledged order again
+		e.requireCommitted("bills", "tea")
+		e.requireCommitted("audit", "billed")
+	}, txntest.SeedTopics(1, "audit"))
 }
 
 func TestPoolServesMoreRequestsThanItHasSessions(t *testing.T) {

@@ -14,11 +14,43 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/heartbeat"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
+
+func prepareRecords(ctx context.Context, nc *netclient.Client, id string, records []*kgo.Record) (txnsession.PreparedTxn, error) {
+	var none txnsession.PreparedTxn
+	session, err := txnsession.New(nc, id, txnsession.TransactionTimeout(10*time.Minute))
+	if err != nil {
+		return none, err
+	}
+	defer session.Close(ctx) // aborts the transaction unless it is prepared
+	p, err := producer.New(session)
+	if err != nil {
+		return none, err
+	}
+	if err := session.Initialize(ctx); err != nil { // aborts the ID's open transaction, even a prepared one
+		return none, err
+	}
+	if err := session.Begin(ctx); err != nil {
+		return none, err
+	}
+	for _, r := range records {
+		p.Produce(ctx, r, nil) // Prepare reports a failure
+	}
+	return session.Prepare(ctx)
+}
+
+func resumeFromEpoch(ctx context.Context, nc *netclient.Client, id string, producerID int64, epoch int16) error {
+	session, err := txnsession.Resume(nc, id, producerID, epoch)
+	if err != nil {
+		return err
+	}
+	defer session.Close(ctx)
+	return session.Commit(ctx)
+}
 
 func resume(ctx context.Context, nc *netclient.Client, stored txnsession.PreparedTxn) error {
 	session, err := txnsession.ResumePrepared(nc, stored)
@@ -113,19 +145,6 @@ func abortUnsaved(ctx context.Context, committer *txnsession.Committer, db store
 	return committer.AbortLeftovers(ctx, slices.DeleteFunc(left, isSaved)).FirstErr()
 }
 
-func commitWhenDecided(ctx context.Context, held *txnsession.Session, decided <-chan struct{}) error {
-	loop := heartbeat.Start(ctx, 3*time.Second, 10*time.Second, func(ctx context.Context) (time.Duration, error) {
-		return 0, held.Heartbeat(ctx)
-	})
-	defer loop.Stop()
-	select {
-	case <-decided:
-		return held.Commit(ctx)
-	case <-loop.Done():
-		return loop.Err() // without heartbeats, the coordinator aborts
-	}
-}
-
 // crashAfterPrepare leaves a prepared transaction whose one record is its ID.
 func (e *env) crashAfterPrepare(id string, opts ...txnsession.Opt) txnsession.PreparedTxn {
 	session := e.initialized(id, opts...)
@@ -134,6 +153,41 @@ func (e *env) crashAfterPrepare(id string, opts ...txnsession.Opt) txnsession.Pr
 	require.NoError(e.t, err)
 	require.NoError(e.t, session.Close(e.t.Context()))
 	return prepared
+}
+
+func TestResumedCommitReportsEachOutcome(t *testing.T) {
+	for name, end := range map[string]func(context.Context, *netclient.Client, txnsession.PreparedTxn) error{
+		"ResumePrepared": resume,
+		"Resume": func(ctx context.Context, nc *netclient.Client, p txnsession.PreparedTxn) error {
+			return resumeFromEpoch(ctx, nc, p.TransactionalID, p.ProducerID, p.ProducerEpoch)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, e *env) {
+				prepare := func(id string) txnsession.PreparedTxn {
+					txn, err := prepareRecords(t.Context(), e.nc, id, []*kgo.Record{{Topic: "orders", Value: []byte(id)}})
+					require.NoError(t, err)
+					return txn
+				}
+				timely := prepare("timely")
+				late := prepare("late")
+
+				outage := e.cut(kmsg.EndTxn, txntest.CutBefore)
+				err := end(e.timeout(30*time.Second), e.nc, timely)
+				require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+				outage.Remove()
+				e.requireCommitted("orders")
+				for range 2 {
+					require.NoError(t, end(e.timeout(30*time.Second), e.nc, timely))
+				}
+
+				e.cluster.Advance(11 * time.Minute)
+				err = end(e.timeout(30*time.Second), e.nc, late)
+				require.True(t, txnsession.IsNotCommitted(err), "%v", err)
+				e.requireCommitted("orders", "timely")
+			})
+		})
+	}
 }
 
 func TestKeepPreparedCommitsOnlyTheStoredTransaction(t *testing.T) {
@@ -182,16 +236,6 @@ func TestCleanUpSparesSavedTransactions(t *testing.T) {
 		require.NoError(t, resume(t.Context(), e.nc, saved))
 		e.requireCommitted("orders", "sink-saved")
 	})
-}
-
-func TestHeartbeatsKeepAResumedTransactionOpen(t *testing.T) {
-	withCluster(t, func(t *testing.T, e *env) {
-		held, err := txnsession.ResumePrepared(e.nc, e.crashAfterPrepare("slow", txnsession.TransactionSessionTimeout(10*time.Second)))
-		require.NoError(t, err)
-		defer held.Close(t.Context())
-		require.NoError(t, commitWhenDecided(t.Context(), held, e.timeout(40*time.Second).Done()))
-		e.requireCommitted("orders", "slow")
-	}, txntest.KIP1309())
 }
 
 // shop is an application that writes each order to a database and to Kafka.
