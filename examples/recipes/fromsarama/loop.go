@@ -1,4 +1,4 @@
-// Package fromsarama replaces a sarama service with a loop. See docs/recipes/sarama.md.
+// Package fromsarama replaces a sarama service with a loop. See docs/migrating.md#from-sarama.
 package fromsarama
 
 import (
