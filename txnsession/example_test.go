@@ -124,6 +124,45 @@ func ExampleCommitter() {
 	// Output: shop-0 committed <nil>
 }
 
+// A committer that has only the transactional ID, producer ID and epoch of a prepared
+// transaction commits it. If you can store the whole PreparedTxn, prefer ResumePrepared.
+func ExampleResume() {
+	cluster, nc, err := shop()
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer cluster.Close()
+	defer nc.Close()
+
+	ctx := context.Background()
+	stored, err := prepareOrder(ctx, nc) // the writer, usually another process
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	txn, err := txnsession.ParsePreparedTxn(stored)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+
+	session, err := txnsession.Resume(nc, txn.TransactionalID, txn.ProducerID, txn.ProducerEpoch)
+	if err != nil {
+		fmt.Println(err)
+		return
+	}
+	defer session.Close(ctx)
+	fmt.Println("state:", session.State())
+	fmt.Println("commit:", session.Commit(ctx))
+	records, err := cluster.ReadCommitted(ctx, "orders")
+	fmt.Println("visible:", len(records), err)
+	// Output:
+	// state: prepared
+	// commit: <nil>
+	// visible: 1 <nil>
+}
+
 func prepareOrder(ctx context.Context, nc *netclient.Client) (stored string, err error) {
 	p, err := producer.NewTransactional(nc, "shop-0", kgo.DefaultProduceTopic("orders"))
 	if err != nil {
@@ -181,8 +220,8 @@ func ExampleIsOutcomeUnknown() {
 }
 
 // shop starts an in-process cluster and a client for it.
-func shop() (*txntest.Cluster, *netclient.Client, error) {
-	cluster, err := txntest.Start(txntest.SeedTopics(1, "orders", "payments"))
+func shop(opts ...txntest.Opt) (*txntest.Cluster, *netclient.Client, error) {
+	cluster, err := txntest.Start(append(opts, txntest.SeedTopics(1, "orders", "payments"))...)
 	if err != nil {
 		return nil, nil, err
 	}

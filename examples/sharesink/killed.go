@@ -62,9 +62,10 @@ func (m *mirror) workAndDie(ctx context.Context, cfg sharesink.Config, dieAfter 
 	var (
 		plug      examplekit.Plug
 		committed commits
+		log       workerLog
 		killed    bool
 	)
-	nc, err := netclient.New(append(brokers, plug.Dialer(), netclient.WithHooks(&committed))...)
+	nc, err := netclient.New(append(brokers, plug.Dialer(), kgo.WithLogger(&log), netclient.WithHooks(&committed))...)
 	if err != nil {
 		return 0, err
 	}
@@ -72,6 +73,7 @@ func (m *mirror) workAndDie(ctx context.Context, cfg sharesink.Config, dieAfter 
 	err = work(ctx, nc, cfg, func() sharesink.Task {
 		t := &crashingTask{task: task{output: m.output}, dieAfter: dieAfter}
 		t.die = func() {
+			log.killed.Store(true)
 			plug.Pull() // from here on the worker sends nothing, not even an abort
 			nc.Close()
 			killed, lost = true, t.written-int(committed.Load())

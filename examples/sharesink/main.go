@@ -10,8 +10,8 @@
 // transaction.version below 2 they copy at least once, and the program only checks that no
 // record is missing.
 //
-// mirror.go contains the application code. killed.go kills a worker, and this file verifies
-// the result.
+// mirror.go contains the application code. killed.go kills a worker, log.go keeps the expected
+// failures out of the log, and this file verifies the result.
 package main
 
 import (
@@ -83,7 +83,7 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 		return r, err
 	}
 	defer cluster.Close()
-	nc, err := netclient.New(cluster.Opts()...)
+	nc, err := netclient.New(append(cluster.Opts(), kgo.WithLogger(&workerLog{}))...)
 	if err != nil {
 		return r, err
 	}
@@ -106,6 +106,7 @@ func run(ctx context.Context, opts options, out io.Writer) (r result, err error)
 	if err := write(ctx, cluster, m.input, opts.orders); err != nil {
 		return r, err
 	}
+	fmt.Fprintf(out, "every twentieth order has the price %q on purpose, and goes to the dead letter topic\n", badPrice)
 	cfg, exact, err := m.configure(ctx, nc)
 	if err != nil {
 		return r, err
@@ -149,9 +150,11 @@ func write(ctx context.Context, cluster *examplekit.Cluster, topic string, n int
 	return cl.ProduceSync(ctx, rs...).FirstErr()
 }
 
+const badPrice = "a gift"
+
 func order(i int) string {
 	if i%20 == 7 {
-		return "a gift"
+		return badPrice
 	}
 	return fmt.Sprintf("%d.%02d", i, i%100)
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math/big"
 
@@ -94,11 +95,13 @@ func (t *task) Put(ctx context.Context, rs []*shareconsumer.Record) error {
 
 func (t *task) Stop(context.Context) error { return nil }
 
+var errNotAPrice = errors.New("not a price")
+
 // cents converts a price to cents.
 func cents(price string) (string, error) {
 	n, ok := new(big.Rat).SetString(price)
 	if !ok {
-		return "", fmt.Errorf("%q is not a price", price)
+		return "", fmt.Errorf("%q is %w", price, errNotAPrice)
 	}
 	n.Mul(n, big.NewRat(100, 1))
 	if !n.IsInt() {

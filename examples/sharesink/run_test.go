@@ -1,16 +1,21 @@
 package main
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/sharesink"
 )
 
 func TestEmbedded(t *testing.T) {
+	logged := examplekit.CaptureLog(t)
 	var out strings.Builder
 	r, err := run(t.Context(), options{orders: 200}, &out)
 	require.NoError(t, err, out.String())
@@ -21,6 +26,26 @@ func TestEmbedded(t *testing.T) {
 	require.Positive(t, r.killed)
 	require.Equal(t, r.killed, r.written-r.visible, "what the killed worker wrote is in the topic and invisible")
 	require.Contains(t, out.String(), "exactly one effect")
+	require.Contains(t, out.String(), `"a gift" on purpose`)
+	require.Empty(t, logged())
+}
+
+func TestUnexpectedFailuresAreLogged(t *testing.T) {
+	bad := &shareconsumer.Record{Record: kgo.StringRecord(badPrice)}
+	good := &shareconsumer.Record{Record: kgo.StringRecord("2.50")}
+	other := errors.New("disk full")
+	for name, err := range map[string]error{
+		"no record":      other,
+		"another record": sharesink.RecordErrors{bad: errNotAPrice, good: errNotAPrice},
+		"another cause":  sharesink.RecordErrors{bad: other},
+		"joined":         errors.Join(sharesink.RecordErrors{bad: errNotAPrice}, other),
+	} {
+		t.Run(name, func(t *testing.T) {
+			logged := examplekit.CaptureLog(t)
+			new(workerLog).Log(kgo.LogLevelError, "sink failure", "err", err)
+			require.Contains(t, logged(), "ERROR sink failure")
+		})
+	}
 }
 
 // A claim log requires TV2. Kafka 4.1 cannot renew locks.

@@ -1,6 +1,7 @@
 package examplekit
 
 import (
+	"log"
 	"strings"
 	"testing"
 
@@ -14,4 +15,18 @@ import (
 func Kafka28(tb testing.TB) string {
 	tb.Helper()
 	return strings.Join(txntest.NewCluster(tb, txntest.KfakeOpts(kfake.MaxVersions(kversion.V2_8_0()))).ListenAddrs(), ",")
+}
+
+// CaptureLog collects the output of the default logger until stop returns it. The logger is
+// global, so the test must not be parallel.
+func CaptureLog(tb testing.TB) (stop func() string) {
+	tb.Helper()
+	var logged strings.Builder
+	previous := log.Writer()
+	log.SetOutput(&logged)
+	tb.Cleanup(func() { log.SetOutput(previous) })
+	return func() string {
+		log.SetOutput(previous)
+		return logged.String()
+	}
 }

@@ -1,0 +1,29 @@
+package main
+
+import (
+	"context"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/internal/testkit/outage"
+	"github.com/ktxn/ktxn/shareconsumer"
+)
+
+func TestBrokerOutageShipsEachOrderOnce(t *testing.T) {
+	scenario := outage.Scenario{
+		Input: outage.Records("orders", "1", "2"),
+		Want:  map[string][]string{"shipments": {"shipment 1", "shipment 2"}},
+	}
+	scenario.RunWithBrokersDown(t, func(ctx context.Context, t *testing.T, e outage.Env) error {
+		ignore := func([]*shareconsumer.Record) {}
+		w := worker{
+			id: "worker", group: "shipping", orders: "orders", shipments: "shipments", claims: "claims",
+			beforeCommit: ignore, afterCommit: ignore,
+		}
+		require.NoError(t, w.setUp(ctx, e.Client))
+		err := w.run(ctx, e.Client)
+		require.ErrorIs(t, err, ctx.Err(), "only the context stops the worker")
+		return nil
+	})
+}
