@@ -82,6 +82,27 @@ func TestShareWorkerSurvivesAnOutage(t *testing.T) {
 	}
 }
 
+func TestShareWorkerSurvivesAnOutageWhileItHoldsOrders(t *testing.T) {
+	for _, work := range []time.Duration{0, time.Minute} { // slow work loses its locks before Begin
+		t.Run(work.String(), func(t *testing.T) {
+			withCluster(t, func(t *testing.T, e *env) {
+				e.write("tea", "cake")
+				beginOutage := sync.OnceFunc(func() {
+					all := e.cut(kmsg.Key(txntest.AnyKey), txntest.CutBefore)
+					time.AfterFunc(outage.PastRetries, all.Remove)
+					time.Sleep(work)
+				})
+				bill := func(r *shareconsumer.Record) (*kgo.Record, error) {
+					beginOutage()
+					return billOrder(r)
+				}
+				require.NoError(t, runWorker(e.timeout(outage.PastRetries+time.Minute), e.nc, "biller-0", bill))
+				e.requireCommitted("bills", "tea", "cake")
+			})
+		})
+	}
+}
+
 func TestShareWorkerStopsWhenFenced(t *testing.T) {
 	withCluster(t, func(t *testing.T, e *env) {
 		e.write("tea")
