@@ -1,6 +1,15 @@
 // Package ktxn is the index of an SDK in which a Kafka transaction is an object of its own, a
 // session. Producers and a share consumer use a session together, and another process can resume
-// and commit its transaction. This package exports nothing.
+// and commit its transaction (error checks omitted):
+//
+//	err = session.Begin(ctx)
+//	payments.Produce(ctx, kgo.StringRecord("12 euros"), nil)
+//	prepared, err := session.Prepare(ctx)
+//
+//	resumed, err := txnsession.ResumePrepared(nc, prepared) // in any process
+//	err = resumed.Commit(ctx)
+//
+// This package exports nothing. Import the packages below.
 //
 // # The session and its participants
 //

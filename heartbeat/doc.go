@@ -7,7 +7,7 @@
 //	<-loop.Done()
 //	fmt.Println("stopped:", loop.Err())
 //
-// You do not need this package for transaction heartbeats. A session of
+// A writer does not need this package for transaction heartbeats. A session of
 // [github.com/ktxn/ktxn/txnsession] sends them itself if it has the
 // TransactionSessionTimeout option and the cluster supports them.
 //

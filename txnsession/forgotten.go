@@ -31,7 +31,7 @@ import (
 // an add after an applied EndTxn would open another transaction, which hides the outcome and can time out. The same goes
 // for a prepared transaction, which a committer may end without a new epoch.
 //
-// docs/compatibility.md lists the cases that remain.
+// docs/lost-markers.md lists the cases that remain.
 
 // addRetryLimit is how long an add is retried at one broker. Clients need not send adds under TV2, so a broker or proxy
 // that fails only them must not block EndTxn.

@@ -28,6 +28,7 @@ var copied = map[string][]string{
 	"committer/commit": {"committer/commit.go"},
 	"committer/writer": {"committer/writer.go"},
 	"readprocesswrite": {"readprocesswrite/wordcount.go"},
+	"session":          {"session/worker.go", "session/resume.go"},
 	"sharesink":        {"sharesink/mirror.go"},
 	"sourcetask":       {"sourcetask/task.go"},
 	"streamstask":      {"streamstask/task.go"},

@@ -6,29 +6,24 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
 )
 
-var hexWord = regexp.MustCompile(`(?:^|[^\w-])([0-9a-f]{7,12}|[0-9a-f]{40})\b`)
+// releaseHeading matches a release's heading in the changelog, and captures the shortest form of its commit.
+var releaseHeading = regexp.MustCompile(`(?m)^## ([0-9a-f]{7})[0-9a-f]*$`)
 
-// commitsIn returns the words of a page that look like a commit's hash.
-func commitsIn(page string) (commits []string) {
-	for _, match := range hexWord.FindAllStringSubmatch(page, -1) {
-		hasDigit := strings.ContainsAny(match[1], "0123456789")
-		hasLetter := strings.ContainsAny(match[1], "abcdef")
-		if hasDigit && hasLetter {
-			commits = append(commits, match[1])
+func TestOnlyUpgradingAndTheChangelogNameReleasedCommits(t *testing.T) {
+	all := pages(t)
+	releases := releaseHeading.FindAllStringSubmatch(all["CHANGELOG.md"], -1)
+	require.GreaterOrEqual(t, len(releases), 6, "the search finds the releases")
+	for _, release := range releases {
+		var namedBy []string
+		for name, page := range all {
+			if strings.Contains(page, release[1]) {
+				namedBy = append(namedBy, name)
+			}
 		}
-	}
-	return commits
-}
-
-func TestOnlyUpgradingAndTheChangelogNameCommits(t *testing.T) {
-	for name, page := range pages(t) {
-		switch name {
-		case "docs/upgrading.md", "CHANGELOG.md":
-			assert.Contains(t, commitsIn(page), "57f2f29", "the search finds the first release in %s", name)
-		default:
-			assert.Empty(t, commitsIn(page), "%s must describe today's code: move notes on earlier releases to docs/upgrading.md", name)
-		}
+		assert.ElementsMatch(t, []string{"CHANGELOG.md", "docs/upgrading.md"}, namedBy,
+			"other pages describe today's code, and must not name %s", release[1])
 	}
 }

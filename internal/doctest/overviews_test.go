@@ -18,7 +18,7 @@ import (
 var (
 	lineComment = regexp.MustCompile(`(^|\s)//.*`)
 	errorCheck  = regexp.MustCompile(`^(if )?err :?= |; err != nil \{$`)
-	manualURL   = regexp.MustCompile(`https://github\.com/ktxn/ktxn/blob/main/(\S+)`)
+	manualURL   = regexp.MustCompile(`https://github\.com/ktxn/ktxn/blob/main/([^\s#]+)`)
 
 	overviewDirs = append([]string{".", "txnloop/txnlooptest", "txntest", "metrics", "plugin/ktxnprom", "plugin/ktxnotel"}, library...)
 	commandDirs  = []string{"cmd/ktxn", "cmd/ktxn-aws"}
@@ -56,7 +56,7 @@ func TestRootOverviewLinksToEveryPublicPackage(t *testing.T) {
 	for pkg := range packages {
 		importPath := module + "/" + pkg
 		hasDocLink := strings.Contains(string(source), "["+importPath+"]")
-		hasURL := strings.Contains(string(source), "https://pkg.go.dev/"+importPath+"\n") // for another module
+		hasURL := strings.Contains(string(source), "https://"+module+"/tree/main/"+pkg+"\n") // for another module
 		if !notPublic.MatchString(pkg) && !hasDocLink && !hasURL {
 			t.Errorf("the root's doc.go does not link to %s", importPath)
 		}

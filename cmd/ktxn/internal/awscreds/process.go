@@ -13,12 +13,12 @@ import (
 	"time"
 )
 
-// InstallCommand installs the program that [ErrNoSDK] asks for.
-const InstallCommand = "go install github.com/ktxn/ktxn/cmd/ktxn-aws@latest"
+// InstallCommand installs the program that [ErrNoSDK] asks for. It runs in a clone, because the module is not published.
+const InstallCommand = "go install -C cmd/ktxn-aws ."
 
 // ErrNoSDK means that there are no fixed keys, and no program is installed that could find other credentials.
 var ErrNoSDK = errors.New("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or name a profile that has keys; " +
-	"for a role, single sign-on, or the credentials of a pod or instance, install ktxn-aws")
+	"for a role, single sign-on, or the credentials of a pod or instance, install ktxn-aws from a clone of ktxn")
 
 // fromSDK runs ktxn-aws or, failing that, the AWS CLI.
 func (c *Chain) fromSDK(ctx context.Context) (credentials, error) {
