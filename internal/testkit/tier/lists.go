@@ -38,6 +38,7 @@ var mainFeatures = list{
 	"netclient":         {"TestCapabilitiesOfKafka"},
 	"cmd/ktxn":          {"TestCommitOfAPreparedTextDoesNotPrompt", "TestReplayRestoresALoopsRecords"},
 	"examples/outbox":   {"TestRunsOnRealKafkaWithoutADatabaseServer"},
+	"examples/session":  {"TestRealKafka"},
 	"examples/twophase": {"TestRealKafka"},
 }
 
