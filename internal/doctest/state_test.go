@@ -35,7 +35,7 @@ func runInvoices(ctx context.Context, nc *netclient.Client) error {
 		if err := customers.Sync(ctx); err != nil { // a long load would exceed the handler's timeout
 			return err
 		}
-		loop, err := txnloop.New(nc, txnloop.ConsumerGroup("invoices", []string{"orders"}),
+		loop, err := txnloop.New(nc, txnloop.ConsumerGroup("enrich-orders", []string{"orders"}),
 			addCustomer(customers), txnloop.DeadLetters("bad-orders"))
 		if err != nil {
 			return err
