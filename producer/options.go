@@ -74,6 +74,15 @@ func readOptions(opts []kgo.ProducerOpt) (*settings, error) {
 	return &set, err
 }
 
+// readOptionsOfNew is readOptions for a producer that does not create its session.
+func readOptionsOfNew(opts []kgo.ProducerOpt) (*settings, error) {
+	set, err := readOptions(opts)
+	if err == nil && set.session != nil {
+		err = &OptionError{sessionOptsName, "the session already exists; this option is for NewTransactional"}
+	}
+	return set, err
+}
+
 // apply creates a kgo client with the options, which is the only way to read
 // their values. The client never connects. The overrides stop kgo from
 // rejecting a combination, so that this package can reject it and name the

@@ -23,12 +23,22 @@ const (
 )
 
 // tooLarge returns the error for a record that alone needs a batch of size bytes.
-func (w *Writer) tooLarge(t *topic, size int) error {
-	e := &TooLargeError{Topic: t.name, Size: toInt32(size), Limit: toInt32(t.maxBytes), Option: optBatchMaxBytes}
-	if t.maxBytes < int(w.opts.BatchMaxBytes(t.name)) {
+func (o *Options) tooLarge(topic string, size, limit int) error {
+	e := &TooLargeError{Topic: topic, Size: toInt32(size), Limit: toInt32(limit), Option: optBatchMaxBytes}
+	if limit < int(o.BatchMaxBytes(topic)) {
 		e.Option = optMaxWriteBytes
 	}
 	return e
+}
+
+// exceedsBuffer reports whether a record of this size does not even fit in an empty buffer.
+func (o *Options) exceedsBuffer(size int64) bool {
+	return o.MaxBufferedBytes > 0 && size > o.MaxBufferedBytes
+}
+
+// tooLargeForBuffer returns the error for a record that exceeds the buffer.
+func (o *Options) tooLargeForBuffer(topic string, size int64) error {
+	return &TooLargeError{Topic: topic, Size: toInt32(int(size)), Limit: toInt32(int(o.MaxBufferedBytes)), Option: optMaxBufferedBytes}
 }
 
 func toInt32(n int) int32 { return int32(min(n, 1<<31-1)) }

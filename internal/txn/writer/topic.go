@@ -56,7 +56,7 @@ func (w *Writer) topic(name string) *topic {
 	if t := w.knownTopic(name); t != nil {
 		return t
 	}
-	t := &topic{name: name, order: len(w.topics), maxBytes: w.batchLimit(name)}
+	t := &topic{name: name, order: len(w.topics), maxBytes: w.opts.batchLimit(name, w.maxBatch)}
 	if len(w.topics) == 1 {
 		w.topicIndex = map[string]*topic{w.topics[0].name: w.topics[0]}
 	}
@@ -77,8 +77,8 @@ func (w *Writer) knownTopic(name string) *topic {
 
 // batchLimit returns the maximum batch size for a topic. The batch and the topic name
 // must fit in one request (kgo.BrokerMaxWriteBytes), or the batch could never be sent.
-func (w *Writer) batchLimit(topic string) int {
-	return min(int(w.opts.BatchMaxBytes(topic)), w.maxBatch-len(topic))
+func (o *Options) batchLimit(topic string, maxBatch int) int {
+	return min(int(o.BatchMaxBytes(topic)), maxBatch-len(topic))
 }
 
 // useCachedMetadata updates t from the netclient's metadata cache. It reports whether the
@@ -132,9 +132,9 @@ func (w *Writer) awaitTopic(ctx context.Context, t *topic, tx *transaction, rec 
 // are known, and then partitions the waiting records. It fails the transaction if the
 // topic still does not exist after UnknownTopicRetries, or cannot be used.
 func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionError) {
-	unknown := int64(0)
+	var failures lookupFailures
 	for try := 1; ; try++ {
-		err := w.requestMetadata(t, tx, missing)
+		err := requestMetadata(tx.ctx, w.cluster, t.name, missing)
 		w.mu.Lock()
 		if t.waitingTx != tx { // they were dropped
 			w.mu.Unlock()
@@ -147,14 +147,7 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 			return
 		}
 		t.waitErr = err
-		fatal := false
-		switch {
-		case errors.Is(err, kerr.UnknownTopicOrPartition):
-			unknown++
-			fatal = w.opts.UnknownRetries >= 0 && unknown > w.opts.UnknownRetries
-		case err != nil:
-			fatal = permanent(err) || errors.Is(err, kgo.ErrClientClosed) || transport.IsHandshakeError(err)
-		}
+		fatal := failures.add(err, &w.opts)
 		if IsNoPartition(err) {
 			sifted := w.siftWaiting(t, tx, fatal)
 			if sifted {
@@ -173,6 +166,23 @@ func (w *Writer) lookUpTopic(t *topic, tx *transaction, missing *noPartitionErro
 	}
 }
 
+// lookupFailures counts the failed lookups of a topic.
+type lookupFailures struct {
+	unknown int64 // how many have not found the topic or the partition
+}
+
+// add counts the result of a lookup, and reports whether it fails the records that wait for the topic.
+func (f *lookupFailures) add(err error, opts *Options) (isFinal bool) {
+	switch {
+	case err == nil:
+		return false
+	case errors.Is(err, kerr.UnknownTopicOrPartition):
+		f.unknown++
+		return opts.UnknownRetries >= 0 && f.unknown > opts.UnknownRetries
+	}
+	return permanent(err) || errors.Is(err, kgo.ErrClientClosed) || transport.IsHandshakeError(err)
+}
+
 // permanent reports whether err wraps a Kafka error that is not retriable.
 func permanent(err error) bool {
 	code, ok := errors.AsType[*kerr.Error](err)
@@ -182,20 +192,20 @@ func permanent(err error) bool {
 // requestMetadata requests a topic's metadata. The caller then checks whether the topic
 // and the missing partition are known; if not, the returned error is the reason. mu is
 // not held.
-func (w *Writer) requestMetadata(t *topic, tx *transaction, missing *noPartitionError) error {
+func requestMetadata(ctx context.Context, c cluster, topic string, missing *noPartitionError) error {
 	if missing == nil {
-		metadata, err := w.cluster.Topic(tx.ctx, t.name)
+		metadata, err := c.Topic(ctx, topic)
 		if err != nil {
 			return err
 		}
 		return metadata.Err
 	}
-	before := w.cluster.CachedTopic(t.name)
+	before := c.CachedTopic(topic)
 	select {
-	case <-w.cluster.RefreshTopics(t.name):
-	case <-tx.ctx.Done():
+	case <-c.RefreshTopics(topic):
+	case <-ctx.Done():
 	}
-	if w.cluster.CachedTopic(t.name) == before {
+	if c.CachedTopic(topic) == before {
 		return errNoMetadata
 	}
 	return missing

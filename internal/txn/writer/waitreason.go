@@ -73,6 +73,16 @@ func (tx *transaction) waitReason() waitReason {
 	return oldest
 }
 
+// WaitReason returns why the records that have waited longest are not written yet, or nil if that is unknown.
+func (w *Writer) WaitReason() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.tx == nil {
+		return nil
+	}
+	return w.tx.waitReason().err
+}
+
 // logWait logs when records have been waiting for a long time, and when that wait ends.
 func (tx *transaction) logWait(now time.Time) {
 	if now.Sub(tx.began) < transport.LongWait {

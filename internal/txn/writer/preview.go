@@ -1,0 +1,156 @@
+package writer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+// Preview tells what a writer would do with a record, without a transaction that the record could fail or delay.
+// It is safe for concurrent use.
+type Preview struct {
+	cluster   cluster
+	opts      Options
+	source    SourceOptions
+	maxBatch  int // the largest batch that fits in a request
+	backoffFn func(int) time.Duration
+
+	mu           sync.Mutex                      // guards what follows, and is held while a partitioner runs
+	partitioners map[string]kgo.TopicPartitioner // by topic; only for topics that have been found
+}
+
+// AnyPartition stands for the partition of a record that may go to any, such as one without a key.
+const AnyPartition = -1
+
+// NewPreview returns a preview of the writers that have these options, and no longer ID than transactionalID.
+func NewPreview(tc *transport.Client, transactionalID string, opts Options, source SourceOptions) *Preview {
+	p := &Preview{
+		cluster:      tc,
+		opts:         opts,
+		source:       source,
+		maxBatch:     largestBatch(tc, transactionalID),
+		partitioners: make(map[string]kgo.TopicPartitioner),
+	}
+	p.backoffFn, _ = tc.OptValue(kgo.RetryBackoffFn).(func(int) time.Duration)
+	return p
+}
+
+// Check fills in r's topic, and returns the bytes of r that count toward MaxBufferedBytes. It fails if r has no topic
+// or is too large.
+func (p *Preview) Check(r *kgo.Record) (bytes int64, err error) {
+	if r.Topic == "" || p.source.TopicAlways {
+		r.Topic = p.source.Topic
+	}
+	if r.Topic == "" {
+		return 0, ErrNoTopic
+	}
+	bytes = userSize(r)
+	if p.opts.exceedsBuffer(bytes) {
+		return 0, p.opts.tooLargeForBuffer(r.Topic, bytes)
+	}
+	limit := p.opts.batchLimit(r.Topic, p.maxBatch)
+	size, fits := new(batch).fits(r, 0, limit)
+	if !fits {
+		return 0, p.opts.tooLarge(r.Topic, headerLen+size.total, limit)
+	}
+	return bytes, nil
+}
+
+// Partition returns r's partition according to the cached metadata, or AnyPartition. It fails if the cache lacks
+// the topic or the partition.
+func (p *Preview) Partition(r *kgo.Record) (int32, error) {
+	metadata := p.cluster.CachedTopic(r.Topic)
+	switch {
+	case metadata == nil:
+		return 0, errNoMetadata
+	case metadata.Err != nil:
+		return 0, metadata.Err
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	partitioner := p.partitioners[r.Topic]
+	if partitioner == nil {
+		partitioner = p.source.Partitioner.ForTopic(r.Topic)
+		p.partitioners[r.Topic] = partitioner
+	}
+	if !partitioner.RequiresConsistency(r) {
+		return AnyPartition, nil
+	}
+	count := len(metadata.Partitions)
+	var chosen int
+	if byBackup, ok := partitioner.(kgo.TopicBackupPartitioner); ok {
+		chosen = byBackup.PartitionByBackup(r, count, &noBackup{left: count})
+	} else {
+		chosen = partitioner.Partition(r, count)
+	}
+	if chosen < 0 || chosen >= count {
+		return 0, &noPartitionError{chosen, count}
+	}
+	return int32(chosen), nil
+}
+
+// AwaitPartition is Partition, but requests metadata. Like a writer, it waits for a missing topic or partition for
+// UnknownTopicRetries, and for the brokers until ctx is done or RecordDeliveryTimeout has passed.
+func (p *Preview) AwaitPartition(ctx context.Context, r *kgo.Record) (int32, error) {
+	if p.opts.RecordTimeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, p.opts.RecordTimeout, kgo.ErrRecordTimeout)
+		defer cancel()
+	}
+	var failures lookupFailures
+	for try := 1; ; try++ {
+		partition, err := p.lookUp(ctx, r)
+		if err == nil {
+			return partition, nil
+		}
+		err = fmt.Errorf("topic %q: %w", r.Topic, err)
+		isFinal := failures.add(err, &p.opts)
+		if isFinal {
+			return 0, transport.DeniedTopic(err, kmsg.ACLOperationWrite, r.Topic)
+		}
+		if !wait.Sleep(ctx, limitedBackoff(p.backoffFn, try)) {
+			return 0, withLastAttempt(contextError(ctx), err)
+		}
+	}
+}
+
+// lookUp requests the metadata that the cache lacks for r, and then returns r's partition.
+func (p *Preview) lookUp(ctx context.Context, r *kgo.Record) (int32, error) {
+	partition, err := p.Partition(r)
+	if err == nil {
+		return partition, nil
+	}
+	missing, _ := errors.AsType[*noPartitionError](err)
+	err = requestMetadata(ctx, p.cluster, r.Topic, missing)
+	if err != nil && !IsNoPartition(err) {
+		return 0, err
+	}
+	return p.Partition(r)
+}
+
+// IsMissing reports whether the brokers have last said that the topic does not exist.
+func (p *Preview) IsMissing(topic string) bool {
+	metadata := p.cluster.CachedTopic(topic)
+	return metadata != nil && errors.Is(metadata.Err, kerr.UnknownTopicOrPartition)
+}
+
+// noBackup is the kgo.TopicBackupIter of partitions without buffered records.
+type noBackup struct{ left int }
+
+// Rem returns how many partitions are left.
+func (b *noBackup) Rem() int { return b.left }
+
+// Next returns the index of the next partition.
+func (b *noBackup) Next() (int, int64) {
+	b.left--
+	return b.left, 0
+}
