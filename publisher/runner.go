@@ -1,0 +1,78 @@
+package publisher
+
+import (
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// runner makes attempts for groups of calls, and decides what each attempt's result means for its calls.
+type runner struct {
+	pool         *txnsession.Pool
+	producerOpts []kgo.ProducerOpt
+	quarantine   *quarantine
+	latency      ackLatency
+}
+
+// runShared runs those calls that may still share a transaction. The others start over.
+func (r *runner) runShared(calls []*call, makeRoom func()) {
+	group := make([]*call, 0, len(calls))
+	for _, c := range calls {
+		isCanceled := c.ctx.Err() != nil
+		wouldStall := r.quarantine.find(c.destinations) != nil
+		if isCanceled || wouldStall {
+			c.finish(errStartOver)
+		} else {
+			group = append(group, c)
+		}
+	}
+	if len(group) == 0 {
+		makeRoom()
+		return
+	}
+	r.run(group, makeRoom)
+}
+
+// run makes one attempt, and calls makeRoom when that has stalled or has its result. It returns when the attempt has
+// released its session, which can be long after that.
+func (r *runner) run(group []*call, makeRoom func()) {
+	a := &attempt{
+		group:        group,
+		producerOpts: r.producerOpts,
+		quarantine:   r.quarantine,
+		latency:      &r.latency,
+		onStall:      makeRoom,
+		onResult: func(err error) {
+			r.settle(group, err)
+			makeRoom()
+		},
+	}
+	a.run(r.pool)
+}
+
+// settle gives each call of a group its result, or another attempt.
+//
+// A failure counts only against a call that was alone, because an error need not name the record that caused it: a
+// broker rejects a whole batch. Halving finds one bad call among n in about 2*log2(n) transactions.
+func (r *runner) settle(group []*call, err error) {
+	switch {
+	case err == nil, errors.Is(err, errStartOver):
+		finishAll(group, err)
+	case mayBeCommitted(err): // another attempt could commit the records twice
+		finishAll(group, ownError(sessionErrors.OutcomeUnknownError(opPublish, err)))
+	case len(group) == 1:
+		finishAll(group, group[0].notCommitted(err))
+	default:
+		half := len(group) / 2
+		go r.runShared(group[:half], func() {})
+		go r.runShared(group[half:], func() {})
+	}
+}
+
+func finishAll(group []*call, err error) {
+	for _, c := range group {
+		c.finish(err)
+	}
+}
