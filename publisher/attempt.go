@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -24,6 +25,7 @@ type attempt struct {
 	group        []*call
 	producerOpts []kgo.ProducerOpt
 	quarantine   *quarantine
+	avoided      *avoidedPartitions
 	latency      *ackLatency
 	onStall      func()          // called at each check that finds the attempt stalled
 	onResult     func(err error) // called once; the calls then have another owner
@@ -32,6 +34,7 @@ type attempt struct {
 
 	mu            sync.Mutex          // guards what follows
 	writer        *writer.Writer      // the session's writer; nil until the attempt has a session
+	stepBegan     time.Time           // when the wait for a session, or else the writing, began
 	pending       map[destination]int // how many records have no result yet
 	recordErr     error               // why the first record has failed
 	hasStalled    bool                // records were overdue, and their partitions were put in quarantine
@@ -42,14 +45,19 @@ type attempt struct {
 // run runs the transaction, and returns when its session is released.
 func (a *attempt) run(pool *txnsession.Pool) {
 	a.began = time.Now()
+	a.stepBegan = a.began
 	a.pending = make(map[destination]int)
+	defer a.avoided.removeAllOf(a)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	go a.watch(ctx, cancel, door.Of(pool).Lending())
 
+	hasBegun := false
 	hasResult := false
 	err := pool.Do(ctx, func(ctx context.Context, s *txnsession.Session) error {
-		hasStalled, err := a.endWriting(a.write(ctx, s))
+		hasBegun = true
+		writeErr := a.write(ctx, s)
+		hasStalled, err := a.endWriting(writeErr)
 		if err == nil {
 			return nil
 		}
@@ -61,8 +69,10 @@ func (a *attempt) run(pool *txnsession.Pool) {
 		}
 		return err
 	})
+	if !hasBegun {
+		_, err = a.endWriting(err) // the wait for a session may have been interrupted
+	}
 	if !hasResult {
-		_, err = a.endWriting(err) // for an attempt that was interrupted before it had a transaction
 		a.onResult(err)
 	}
 }
@@ -91,6 +101,7 @@ func (a *attempt) write(ctx context.Context, s *txnsession.Session) error {
 		return err
 	}
 	w.RequireAllRecords()
+	w.Avoid(a.avoided.list())
 	a.beginWriting(w)
 	release := w.Gather()
 	err = a.produce(ctx, p)
@@ -112,7 +123,7 @@ func (a *attempt) produce(ctx context.Context, p *producer.Producer) (err error)
 		c.wasProduced = true
 		c.produced = slices.Clone(c.copies) // the producer and its hooks modify records, even after a failure
 		for i, d := range c.destinations {
-			p.Produce(ctx, &c.produced[i], func(_ *kgo.Record, err error) { a.finishRecord(d, err) })
+			p.Produce(ctx, &c.produced[i], func(r *kgo.Record, err error) { a.finishRecord(r, d, err) })
 		}
 	}
 	return nil
@@ -122,6 +133,7 @@ func (a *attempt) beginWriting(w *writer.Writer) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.writer = w
+	a.stepBegan = time.Now()
 	for _, c := range a.group {
 		for _, d := range c.destinations {
 			a.pending[d]++
@@ -129,8 +141,8 @@ func (a *attempt) beginWriting(w *writer.Writer) {
 	}
 }
 
-// finishRecord handles the result of a record for d.
-func (a *attempt) finishRecord(d destination, err error) {
+// finishRecord handles the result of r, whose predicted destination is d.
+func (a *attempt) finishRecord(r *kgo.Record, d destination, err error) {
 	a.mu.Lock()
 	a.pending[d]--
 	if a.pending[d] == 0 {
@@ -143,6 +155,7 @@ func (a *attempt) finishRecord(d destination, err error) {
 	if err == nil {
 		a.latency.observe(a.began)
 		a.quarantine.release(d)
+		a.avoided.remove(coordinator.Partition{Topic: r.Topic, Index: r.Partition})
 	}
 }
 
@@ -163,8 +176,8 @@ func (a *attempt) endWriting(stepErr error) (hasStalled bool, err error) {
 
 // watch handles a stall of the attempt, until ctx is done. lending is done once the pool has stopped.
 //
-// A stalled group is interrupted, to free its calls for healthy partitions. A lone call holds up nobody, and another
-// attempt would only tie up another ID, so it continues for as long as its caller waits.
+// A stalled group is interrupted, to free its calls for healthy partitions. For a lone call, another attempt would
+// only tie up another ID, so it continues for as long as its caller waits.
 func (a *attempt) watch(ctx context.Context, cancel context.CancelFunc, lending context.Context) {
 	ticks := time.Tick(stallCheckInterval)
 	for {
@@ -173,10 +186,11 @@ func (a *attempt) watch(ctx context.Context, cancel context.CancelFunc, lending 
 			return
 		case <-ticks:
 		}
-		if time.Since(a.began) < a.latency.stallLimit() {
+		if !a.isOverdue() {
 			continue
 		}
-		a.quarantinePending()
+		overdue, reason := a.markStalled()
+		a.quarantine.report(overdue, reason)
 		isShared := len(a.group) > 1
 		isAbandoned := a.group[0].ctx.Err() != nil || lending.Err() != nil
 		if isShared || isAbandoned {
@@ -186,23 +200,33 @@ func (a *attempt) watch(ctx context.Context, cancel context.CancelFunc, lending 
 	}
 }
 
-// quarantinePending reports the partitions that have not acknowledged their records.
+func (a *attempt) isOverdue() bool {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	return time.Since(a.stepBegan) >= a.latency.stallLimit()
+}
+
+// markStalled returns the partitions that have not acknowledged their records, and the reason if it is known.
 //
 // An attempt puts them in quarantine only once. If its own ID is what is stuck, other attempts soon release them.
-func (a *attempt) quarantinePending() {
+// Its calls also leave the buffer to others, since the number of IDs limits their copies from then on.
+func (a *attempt) markStalled() (overdue []destination, reason error) {
 	a.mu.Lock()
+	defer a.mu.Unlock()
 	if a.isWritten || len(a.pending) == 0 {
-		a.mu.Unlock()
-		return
+		return nil, nil
 	}
-	overdue := slices.Collect(maps.Keys(a.pending))
+	overdue = slices.Collect(maps.Keys(a.pending))
+	unwritten, reason := a.writer.Unwritten()
 	if !a.hasStalled {
+		a.hasStalled = true
+		a.avoided.add(a, unwritten)
 		a.quarantine.add(overdue)
+		for _, c := range a.group {
+			c.freeSpace()
+		}
 	}
-	a.hasStalled = true
-	w := a.writer
-	a.mu.Unlock()
-	a.quarantine.report(overdue, w.WaitReason())
+	return overdue, reason
 }
 
 // interrupt calls cancel, unless the commit may have begun.

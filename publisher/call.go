@@ -18,7 +18,7 @@ type call struct {
 	bytes        int64         // the size of their keys, values and headers
 	destinations []destination // one for each record
 
-	buffer *buffer      // where copies have their space
+	buffer *buffer      // where copies have their space; nil if they have none
 	copies []kgo.Record // share no memory with the caller, who may return before the attempt ends; never modified
 
 	wasProduced bool         // an attempt has passed the records to a producer
@@ -64,8 +64,16 @@ func (c *call) finish(err error) {
 	if err != nil {
 		c.produced = nil
 	}
-	c.buffer.free(len(c.records), c.bytes)
+	c.freeSpace()
 	c.result <- err
+}
+
+// freeSpace returns the call's space to the buffer, if it still has any.
+func (c *call) freeSpace() {
+	if c.buffer != nil {
+		c.buffer.free(len(c.records), c.bytes)
+		c.buffer = nil
+	}
 }
 
 // notCommitted returns the error of a call that is in no transaction that can be committed.

@@ -144,7 +144,7 @@ func (p *Publisher) awaitPartition(c *call, stalled *stalledPartition) error {
 	}
 	go func() {
 		defer endScouting()
-		p.runner.run([]*call{c}, func() {})
+		p.runner.run([]*call{c}, outsideQueue)
 		if p.preview.IsMissing(stalled.topic) {
 			// The topic was deleted. Its waiting calls now fail together, instead of one scout at a time.
 			p.quarantine.release(stalled.destination)

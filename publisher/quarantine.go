@@ -21,6 +21,9 @@ import (
 const (
 	// maxScouts limits the sessions that the scouts of all partitions hold, and leaves the rest to healthy calls.
 	maxScouts = 24
+	// While manyScouts run, no partition gets a second one. Five stalled partitions would otherwise reach maxScouts, and a
+	// healthy partition that is put in quarantine later would get no scout to release it.
+	manyScouts = 8
 	// A partition's next scout follows the last one after firstScoutDelay, plus scoutDelayFactor times the time since
 	// the first one. The last scout's own ID may be what is stuck, but each further scout can tie up another ID.
 	firstScoutDelay  = 500 * time.Millisecond
@@ -113,7 +116,7 @@ func (q *quarantine) release(d destination) {
 
 // find returns the stalled partition that a call for these destinations must wait for, or nil.
 //
-// It prefers a partition that already has a scout. Otherwise the call would become the scout of another, probably
+// It prefers a partition whose next scout is not due. Otherwise the call would become the scout of another, probably
 // healthy partition, and stall.
 func (q *quarantine) find(destinations []destination) (found *stalledPartition) {
 	q.mu.Lock()
@@ -123,8 +126,8 @@ func (q *quarantine) find(destinations []destination) (found *stalledPartition) 
 		if s == nil {
 			continue
 		}
-		hasScout := len(s.turn) > 0
-		if hasScout {
+		isTurnTaken := len(s.turn) > 0
+		if isTurnTaken {
 			return s
 		}
 		found = s
@@ -149,21 +152,38 @@ func (q *quarantine) await(s *stalledPartition, canceled, stopped <-chan struct{
 	if !hasTurn {
 		return nil, false
 	}
-	passTurn := sync.OnceFunc(func() { <-s.turn })
 	mayHoldSession := take(q.scouts)
 	if !mayHoldSession {
-		passTurn()
+		<-s.turn
 		return nil, false
 	}
 	if s.firstScoutAt.IsZero() {
 		s.firstScoutAt = time.Now()
 	}
-	nextScout := time.AfterFunc(firstScoutDelay+scoutDelayFactor*time.Since(s.firstScoutAt), passTurn)
+	delay := firstScoutDelay + scoutDelayFactor*time.Since(s.firstScoutAt)
+	ended := make(chan struct{})
+	go func() {
+		q.awaitNextScout(delay, ended)
+		<-s.turn
+	}()
 	return func() {
-		nextScout.Stop()
 		<-q.scouts
-		passTurn()
+		close(ended)
 	}, true
+}
+
+// awaitNextScout returns when a scout has ended, or when another may run beside it.
+func (q *quarantine) awaitNextScout(delay time.Duration, ended <-chan struct{}) {
+	for {
+		select {
+		case <-ended:
+			return
+		case <-time.After(delay):
+		}
+		if len(q.scouts) < manyScouts {
+			return
+		}
+	}
 }
 
 // report records what a stalled attempt is waiting for, and logs those of its partitions that stay in quarantine.

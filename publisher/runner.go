@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -13,8 +14,12 @@ type runner struct {
 	pool         *txnsession.Pool
 	producerOpts []kgo.ProducerOpt
 	quarantine   *quarantine
+	avoided      avoidedPartitions
 	latency      ackLatency
 }
+
+// outsideQueue is the makeRoom of halves and scouts, which do not count toward maxRunning.
+func outsideQueue() {}
 
 // runShared runs those calls that may still share a transaction. The others start over.
 func (r *runner) runShared(calls []*call, makeRoom func()) {
@@ -42,6 +47,7 @@ func (r *runner) run(group []*call, makeRoom func()) {
 		group:        group,
 		producerOpts: r.producerOpts,
 		quarantine:   r.quarantine,
+		avoided:      &r.avoided,
 		latency:      &r.latency,
 		onStall:      makeRoom,
 		onResult: func(err error) {
@@ -62,12 +68,14 @@ func (r *runner) settle(group []*call, err error) {
 		finishAll(group, err)
 	case mayBeCommitted(err): // another attempt could commit the records twice
 		finishAll(group, ownError(sessionErrors.OutcomeUnknownError(opPublish, err)))
+	case door.Of(r.pool).Stopped() != nil: // each call then reports why the pool has stopped
+		finishAll(group, errStartOver)
 	case len(group) == 1:
 		finishAll(group, group[0].notCommitted(err))
 	default:
 		half := len(group) / 2
-		go r.runShared(group[:half], func() {})
-		go r.runShared(group[half:], func() {})
+		go r.runShared(group[:half], outsideQueue)
+		go r.runShared(group[half:], outsideQueue)
 	}
 }
 

@@ -25,6 +25,7 @@ var mainFeatures = list{
 	},
 	"e2e":           {"TestKIP1310Examples"},
 	"producer":      {"TestCommitAndAbort", "TestFenced"},
+	"publisher":     {"TestConcurrentCallsAreCommittedOnceAtTheReportedOffsets"},
 	"shareconsumer": {"TestAccept", "TestClaimLogCommits"},
 	"sharesink":     {"TestAtLeastOnce", "TestExactlyOnceWithAClaimLog"},
 	"txnloop": {
@@ -74,6 +75,7 @@ var longScenarios = list{
 		"TestTakeoverAtTheLastEpochIsAFence",
 		"TestTransactionAtEpoch32767",
 	},
+	"publisher":     {"TestHeapOfBlockedCallersStaysWithinTheDocumentedLimit"},
 	"txntest":       {"TestLastEpochs"},
 	"shareconsumer": {"TestTrimmedLogRetainsCommittedClaims"},
 	"internal/share/claimlog": {

@@ -39,7 +39,10 @@ func (s *Source) partitioner(t *topic) *topicPartitioner {
 func (tp *topicPartitioner) choose(tx *transaction, r *kgo.Record) (int, *noPartitionError) {
 	t := tp.topic
 	choice := t.writable
-	n := len(t.writable)
+	if tx.w.avoidance != nil {
+		choice = tx.w.avoidance.choice(t)
+	}
+	n := len(choice)
 	if n == 0 || tp.p.RequiresConsistency(r) {
 		choice = nil
 		n = len(t.metadata.Partitions)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	kafkarequest "github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -44,7 +45,7 @@ func NewPreview(tc *transport.Client, transactionalID string, opts Options, sour
 	return p
 }
 
-// Check fills in r's topic, and returns the bytes of r that count toward MaxBufferedBytes. It fails if r has no topic
+// Check fills in r's topic, and returns the bytes of r that count toward MaxBufferedBytes. It fails if r has no valid topic
 // or is too large.
 func (p *Preview) Check(r *kgo.Record) (bytes int64, err error) {
 	if r.Topic == "" || p.source.TopicAlways {
@@ -52,6 +53,9 @@ func (p *Preview) Check(r *kgo.Record) (bytes int64, err error) {
 	}
 	if r.Topic == "" {
 		return 0, ErrNoTopic
+	}
+	if len(r.Topic) > kafkarequest.MaxTopicLen { // a far longer name would fail a Metadata request for other topics too
+		return 0, fmt.Errorf("the topic's name has %d bytes: %w", len(r.Topic), kerr.InvalidTopicException)
 	}
 	bytes = userSize(r)
 	if p.opts.exceedsBuffer(bytes) {

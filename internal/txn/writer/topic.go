@@ -91,7 +91,7 @@ func (t *topic) useCachedMetadata(w *Writer) bool {
 	t.metadata = cached
 	t.writable = t.writable[:0]
 	for i := range cached.Partitions {
-		if p := &cached.Partitions[i]; p.Leader >= 0 && p.Err == nil {
+		if hasLeader(&cached.Partitions[i]) {
 			t.writable = append(t.writable, i)
 		}
 	}
@@ -103,6 +103,8 @@ func (t *topic) useCachedMetadata(w *Writer) bool {
 	}
 	return true
 }
+
+func hasLeader(p *transport.Partition) bool { return p.Leader >= 0 && p.Err == nil }
 
 // partitionIn returns tx's state for partition i, creating it if needed.
 func (t *topic) partitionIn(tx *transaction, i int) *partition {

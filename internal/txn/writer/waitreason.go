@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
@@ -73,14 +74,20 @@ func (tx *transaction) waitReason() waitReason {
 	return oldest
 }
 
-// WaitReason returns why the records that have waited longest are not written yet, or nil if that is unknown.
-func (w *Writer) WaitReason() error {
+// Unwritten returns the partitions that have records without a result, and why the oldest of those records waits.
+// reason is nil if that is unknown.
+func (w *Writer) Unwritten() (partitions []coordinator.Partition, reason error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.tx == nil {
-		return nil
+		return nil, nil
 	}
-	return w.tx.waitReason().err
+	for _, p := range w.tx.partitions {
+		if len(p.batches) > 0 {
+			partitions = append(partitions, p.key())
+		}
+	}
+	return partitions, w.tx.waitReason().err
 }
 
 // logWait logs when records have been waiting for a long time, and when that wait ends.
