@@ -25,6 +25,7 @@ func (o opt) apply(c *config) { o(c) }
 //     for all calls together. A call that exceeds a limit on its own takes the whole buffer.
 //   - ProducerLinger and ManualFlushing have no effect, because each transaction is flushed
 //     immediately.
+//   - RecordDeliveryTimeout acts like a deadline of each call's context.
 //   - The partitioner runs more than once for a record. Where it requires consistency, it must
 //     choose the same partition each time.
 func ProducerOpts(opts ...kgo.ProducerOpt) Opt {

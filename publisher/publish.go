@@ -53,6 +53,11 @@ func (p *Publisher) Publish(ctx context.Context, records ...*kgo.Record) error {
 		return ownError(sessionErrors.NeverSentError(opPublish, err))
 	}
 	defer p.leave()
+	if p.timeout > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, p.timeout, kgo.ErrRecordTimeout)
+		defer cancel()
+	}
 	c, err := newCall(ctx, records, p.preview)
 	if err != nil {
 		return ownError(sessionErrors.NeverSentError(opPublish, err))

@@ -169,6 +169,9 @@ func TestPanicOfThePartitionerLeavesThePublisherUsable(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		pub := k.publisher(kgo.RecordPartitioner(kgo.BasicConsistentPartitioner(func(string) func(*kgo.Record, int) int {
 			return func(r *kgo.Record, _ int) int {
+				if r.Timestamp.IsZero() { // as in a producer, the timestamp is set first
+					return -1
+				}
 				if string(r.Value) == "bad" {
 					panic("the partitioner")
 				}

@@ -31,6 +31,7 @@ type Publisher struct {
 	queue      *queue
 	runner     *runner
 	log        kgo.Logger
+	timeout    time.Duration // RecordDeliveryTimeout; 0 for none
 
 	mu            sync.Mutex // guards what follows
 	isInitialized bool
@@ -68,6 +69,7 @@ func New(nc *netclient.Client, prefix string, opts ...Opt) (*Publisher, error) {
 		quarantine: newQuarantine(tc.Logger(), prefix),
 		buffer:     newBuffer(limits.MaxBufferedRecords, limits.MaxBufferedBytes),
 		log:        tc.Logger(),
+		timeout:    limits.RecordTimeout,
 		drained:    make(chan struct{}),
 	}
 	p.runner = &runner{pool: pool, producerOpts: cfg.producerOpts, quarantine: p.quarantine}

@@ -231,3 +231,16 @@ func TestRecordsWithoutAKeyAvoidAPartitionOnlyWhileItIsStalled(t *testing.T) {
 		require.Empty(k, stalled)
 	})
 }
+
+func TestRecordDeliveryTimeoutEndsTheWaitForAStalledPartition(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pub := k.publisher(kgo.RecordDeliveryTimeout(2 * time.Second))
+		k.takeSickPartitionOffline()
+		calls, _ := k.startMany(pub, sick, 50)
+		for _, call := range calls {
+			r := <-call
+			requireNotCommitted(k, r.err, kgo.ErrRecordTimeout)
+			require.Less(k, r.took, 3*time.Second)
+		}
+	})
+}

@@ -45,12 +45,16 @@ func NewPreview(tc *transport.Client, transactionalID string, opts Options, sour
 	return p
 }
 
-// Check fills in r's topic, and returns the bytes of r that count toward MaxBufferedBytes. It fails if r has no valid topic
-// or is too large.
+// Check fills in r's topic and timestamp, and returns the bytes of r that count toward MaxBufferedBytes. It fails if r
+// has no valid topic or is too large.
 func (p *Preview) Check(r *kgo.Record) (bytes int64, err error) {
 	if r.Topic == "" || p.source.TopicAlways {
 		r.Topic = p.source.Topic
 	}
+	if r.Timestamp.IsZero() {
+		r.Timestamp = time.Now()
+	}
+	r.Timestamp = r.Timestamp.Truncate(time.Millisecond)
 	if r.Topic == "" {
 		return 0, ErrNoTopic
 	}
@@ -103,13 +107,8 @@ func (p *Preview) Partition(r *kgo.Record) (int32, error) {
 }
 
 // AwaitPartition is Partition, but requests metadata. Like a writer, it waits for a missing topic or partition for
-// UnknownTopicRetries, and for the brokers until ctx is done or RecordDeliveryTimeout has passed.
+// UnknownTopicRetries, and for the brokers until ctx is done.
 func (p *Preview) AwaitPartition(ctx context.Context, r *kgo.Record) (int32, error) {
-	if p.opts.RecordTimeout > 0 {
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, p.opts.RecordTimeout, kgo.ErrRecordTimeout)
-		defer cancel()
-	}
 	var failures lookupFailures
 	for try := 1; ; try++ {
 		partition, err := p.lookUp(ctx, r)
