@@ -27,6 +27,8 @@
 //
 //   - [github.com/ktxn/ktxn/txnloop] consumes, processes and produces exactly once, from a
 //     consumer group or a share group. Most services need nothing else.
+//   - [github.com/ktxn/ktxn/publisher] writes records atomically at a high rate, by letting
+//     concurrent calls share a transaction.
 //   - [github.com/ktxn/ktxn/outbox] publishes records from your SQL transactions, and
 //     [github.com/ktxn/ktxn/inbox] applies records to your database, both exactly once.
 //
@@ -55,6 +57,7 @@ package ktxn
 // "go get github.com/ktxn/ktxn" records checksums only for the dependencies of this package.
 // Without these imports, the user's next build fails with missing go.sum entries.
 import (
-	_ "github.com/ktxn/ktxn/metrics"             // and sharesink, which the next does not import
+	_ "github.com/ktxn/ktxn/metrics"             // and sharesink, which the others do not import
+	_ "github.com/ktxn/ktxn/publisher"           // which no other package imports
 	_ "github.com/ktxn/ktxn/txnloop/txnlooptest" // the rest of the library, and txntest
 )

@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
@@ -116,6 +117,21 @@ func billOrders(ctx context.Context, nc *netclient.Client, billFor func(*kgo.Rec
 	return loop.Run(ctx) // until ctx is canceled
 }
 
+// publishOrder is the README's publisher.
+func publishOrder(ctx context.Context, nc *netclient.Client, order, payment *kgo.Record) error {
+	pub, err := publisher.New(nc, "checkout-a") // one per process, for all requests
+	if err != nil {
+		return err
+	}
+	defer pub.Close(ctx)
+	err = pub.Initialize(ctx)
+	if err != nil {
+		return err
+	}
+
+	return pub.Publish(ctx, order, payment) // nil: both are committed, once
+}
+
 func TestReadmeRunsEmbedded(t *testing.T) { followReadme(t, "") }
 
 // The README's topics, groups and transactional IDs have fixed names, so the test needs a Kafka of its own.
@@ -162,6 +178,12 @@ func followReadme(t *testing.T, brokers string) {
 		return fmt.Appendf(nil, "a bill for %s", order.Value)
 	}))
 	requireCommitted("bills", "a bill for one cake")
+
+	order := &kgo.Record{Topic: "orders", Value: []byte("one tea")}
+	payment := &kgo.Record{Topic: "payments", Value: []byte("3 euros")}
+	require.NoError(t, publishOrder(ctx, nc, order, payment))
+	requireCommitted("orders", "one cake", "one tea")
+	requireCommitted("payments", "12 euros", "3 euros")
 }
 
 // prepareAndDie runs the README's writer, cuts its connections, and returns what it has saved.

@@ -21,7 +21,7 @@ import (
 const root = "../.."
 
 // library lists the packages that users import.
-var library = []string{"txnloop", "txnsession", "producer", "netclient", "heartbeat", "shareconsumer", "sharesink", "outbox", "inbox", "state"}
+var library = []string{"txnloop", "txnsession", "producer", "publisher", "netclient", "heartbeat", "shareconsumer", "sharesink", "outbox", "inbox", "state"}
 
 // pages returns the Markdown files of the repository by their path from its
 // root.
