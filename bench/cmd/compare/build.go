@@ -99,8 +99,14 @@ func (c *comparison) buildEarlier(ctx context.Context, rows []row) error {
 			"-buildvcs=false", "-trimpath", "-tags="+tags, "-o", binary, "./workers/ktxn").CombinedOutput()
 	}
 	_, err := build("nogaps")
+	if c.lacksPublisher = err != nil; c.lacksPublisher {
+		_, err = build("nogaps,nopublisher")
+	}
+	if c.lacksPublisher && slices.ContainsFunc(rows, row.needsPublisher) {
+		c.leftOut = append(c.leftOut, c.cfg.against+" in the rows for the publisher, which do not build against it")
+	}
 	if c.lacksState = err != nil; c.lacksState {
-		_, err = build("nogaps,nostate")
+		_, err = build("nogaps,nopublisher,nostate")
 	}
 	if c.lacksState && slices.ContainsFunc(rows, row.needsState) {
 		c.leftOut = append(c.leftOut, c.cfg.against+" in the rows for state, which do not build against it")

@@ -20,13 +20,14 @@ import (
 
 // comparison is one run of the command.
 type comparison struct {
-	cfg        config
-	origin     result.Origin
-	tmp        string               // has the files that workers read
-	commands   map[program][]string // of the programs that could be built
-	isBasic    bool                 // the worker of -against has the build tag basic
-	lacksState bool                 // it has the tag basic or nostate
-	jvm        *process             // serves all rows, to stay warm
+	cfg            config
+	origin         result.Origin
+	tmp            string               // has the files that workers read
+	commands       map[program][]string // of the programs that could be built
+	isBasic        bool                 // the worker of -against has the build tag basic
+	lacksState     bool                 // it has the tag basic or nostate
+	lacksPublisher bool                 // it has the tag basic or nopublisher
+	jvm            *process             // serves all rows, to stay warm
 
 	results []result.Row
 	leftOut []string // peers and rows, each with the reason
@@ -91,6 +92,9 @@ func (c *comparison) withSides(rows []row) (kept []row) {
 }
 
 func (c *comparison) earlierCanRun(r row) bool {
+	if r.needsPublisher() {
+		return !c.lacksPublisher
+	}
 	if r.needsState() {
 		return !c.lacksState
 	}

@@ -58,6 +58,8 @@ func TestRowsKeepOnlyTheSidesThatRun(t *testing.T) {
 	require.Equal(t, []string{"ktxn", kgoReader.name}, sides(comparison{cfg: config{peers: "kgo"}, lacksState: true}, restore()))
 	require.Equal(t, []string{"ktxn", commitsSooner.name, stateless.name, "abc"}, sides(comparison{}, tableLatency()))
 	require.NotContains(t, sides(comparison{lacksState: true}, tableLatency()), "abc")
+	require.Contains(t, sides(comparison{}, groupCommit(1)), "abc")
+	require.NotContains(t, sides(comparison{lacksPublisher: true}, groupCommit(1)), "abc")
 	require.Equal(t, []string{"ktxn", "abc"}, sides(comparison{lacksState: true}, keys(kgoClients)))
 }
 

@@ -35,6 +35,7 @@ type side struct {
 	pastGaps    bool
 	noClaims    bool
 	stateless   bool
+	commits     worker.CommitMode
 	commitEvery time.Duration
 
 	warmUpRecords int // that a JVM copies before its loop is measured
@@ -70,6 +71,7 @@ func allRows() []row {
 			manyIDs(64, time.Second, kgoClients).headline(),
 			backToBack(1, 3), backToBack(64, 3),
 			pool(16, 2, "kgo, 2 clients each").headline(),
+			groupCommit(1), groupCommit(64), groupCommit(1024), groupCommitWithRejections(),
 			loop(10).headline(), loop(500).headline(), loop(500).rekeyed().headline(), loop(10_000).headline(),
 			loopDefaults().headline(),
 			latency().headline(),

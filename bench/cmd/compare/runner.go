@@ -164,6 +164,9 @@ func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string)
 	if job.Kind == worker.Transact {
 		return t.timeTransactions(ctx, p, job)
 	}
+	if job.Kind == worker.Publish {
+		return t.writeOrders(ctx, p, job, side)
+	}
 	if job.Kind == worker.Count {
 		return s.countAndCheck(ctx, p, job)
 	}

@@ -18,17 +18,18 @@ import (
 // trial is a row while it is measured.
 type trial struct {
 	row
-	topic      *topic.Topic   // the output of all sides
-	changelog  *topic.Topic   // for Restore
-	topics     []*topic.Topic // all that are deleted with the row
-	inputs     []string       // of each side, for Follow
-	changelogs []*topic.Topic // of each side, for Follow; nil if the side has no table
-	claimLogs  []string       // of each side, for Share
-	workers    []*process     // for each side; nil if none runs, and for Java
-	pairs      []int          // of each side so far, for Tenants
-	round      int            // counts from 0
-	jobs       int            // done so far
-	records    int            // that the workers say they have committed
+	topic      *topic.Topic    // the output of all sides
+	changelog  *topic.Topic    // for Restore
+	topics     []*topic.Topic  // all that are deleted with the row
+	inputs     []string        // of each side, for Follow
+	changelogs []*topic.Topic  // of each side, for Follow; nil if the side has no table
+	claimLogs  []string        // of each side, for Share
+	ledgers    []*topic.Ledger // of each side, for Publish
+	workers    []*process      // for each side; nil if none runs, and for Java
+	pairs      []int           // of each side so far, for Tenants
+	round      int             // counts from 0
+	jobs       int             // done so far
+	records    int             // that the workers say they have committed
 
 	stopBackground func() error // nil without background traffic
 }
@@ -55,6 +56,8 @@ func (r *runner) setUp(ctx context.Context, t *trial, rounds int) (err error) {
 	switch t.job.Kind {
 	case worker.Transact:
 		return t.topic.CheckDistinctLeaders(limited)
+	case worker.Publish:
+		return t.createLedgers(limited)
 	case worker.Copy, worker.Count:
 		return r.useBacklog(limited, t)
 	case worker.Restore:
@@ -160,6 +163,9 @@ func (t *trial) follow(ctx context.Context, job worker.Job, side int) (worker.Sa
 func (t *trial) check(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, stepTimeout)
 	defer cancel()
+	if t.job.Kind == worker.Publish {
+		return t.checkLedgers(ctx)
+	}
 	if err := t.topic.Check(ctx, t.records, t.job.Size); err != nil {
 		return fmt.Errorf("check the topic: %w", err)
 	}

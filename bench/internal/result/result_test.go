@@ -38,8 +38,8 @@ func TestTableHasTheMedianOfEachRoundsRatio(t *testing.T) {
 	// The ratio of the medians would be 1.
 	ours, theirs := side("ktxn", 1000, 2004, 4000), side("kgo", 500, 4008, 2000)
 	for metric, want := range map[result.Metric]string{
-		result.Rate:       "| a | kgo | **2.00** (0.50 to 2.00) | 2,000 / 2,000 a second |  | 499 / 500 |  | 2.00 / 2.00 | 3 |\n",
-		result.RecordRate: "**2.00** (0.50 to 2.00) | 2.00 / 2.00 M records/s |  | 0.50 / 0.50 |",
+		result.Rate:       "| a | kgo | **2.00** (0.50 to 2.00) | 2,000 / 2,000 a second |  |  | 499 / 500 |  | 2.00 / 2.00 | 3 |\n",
+		result.RecordRate: "**2.00** (0.50 to 2.00) | 2.00 / 2.00 M records/s |  |  | 0.50 / 0.50 |",
 		result.Time:       "**2.00** (0.50 to 2.00) | 0.50 / 0.50 ms |",
 		result.Memory:     "**0.50** (0.50 to 2.00) | 2.00 / 2.00 KB |",
 	} {

@@ -10,7 +10,7 @@ import (
 	"github.com/ktxn/ktxn/bench/internal/worker"
 )
 
-var columns = []string{"row", "peer", "ratio (range)", "ktxn / peer", "p99, ms", "CPU, µs", "allocations", "memory, KB", "rounds"}
+var columns = []string{"row", "peer", "ratio (range)", "ktxn / peer", "p50, ms", "p99, ms", "CPU, µs", "allocations", "memory, KB", "rounds"}
 
 // Table returns a Markdown table with a line for each peer of each row that has ratios.
 func Table(rows []Row) string { return table(rows, len(columns)) }
@@ -98,6 +98,7 @@ func (r Row) cells(peer Side) []string {
 		return Number(ours) + " / " + Number(theirs)
 	}
 	memory := both(kilobytes)
+	p50 := both(func(s worker.Sample) float64 { return s.P50.Seconds() * 1e3 })
 	p99 := both(func(s worker.Sample) float64 { return s.P99.Seconds() * 1e3 })
 	var metric string
 	switch r.Metric {
@@ -108,8 +109,8 @@ func (r Row) cells(peer Side) []string {
 	case Time:
 		metric = both(func(s worker.Sample) float64 { return r.cost(s) * 1e3 }) + " ms"
 	case Latency:
-		metric = "p50 " + both(func(s worker.Sample) float64 { return r.cost(s) * 1e3 }) + " ms, p99 " + p99 + " ms"
-		p99 = ""
+		metric = "p50 " + p50 + " ms, p99 " + p99 + " ms"
+		p50, p99 = "", ""
 	case RecordRate:
 		metric = both(func(s worker.Sample) float64 { return r.rate(s) / 1e6 }) + " M records/s"
 	default:
@@ -120,6 +121,7 @@ func (r Row) cells(peer Side) []string {
 		peer.Name,
 		fmt.Sprintf("**%s** (%s to %s)", Number(mid), Number(low), Number(high)),
 		metric,
+		p50,
 		p99,
 		both(r.cpu),
 		both(func(s worker.Sample) float64 { return float64(s.Allocs) / r.units(s) }),

@@ -17,6 +17,9 @@ const (
 	// Transact commits one transaction as ID, which it initializes first if it is new. Its unit
 	// is a transaction.
 	Transact Kind = "transact"
+	// Publish makes each of Callers goroutines write an order and its payment, again and again. It measures
+	// for Duration after RampUp. Its unit is a successful call.
+	Publish Kind = "publish"
 	// Commit commits the transactions in the file Prepared. Its unit is a transaction.
 	Commit Kind = "commit"
 	// Start creates and initializes IDs producers. Its unit is a producer.
@@ -46,6 +49,15 @@ const (
 	Stop Kind = "stop"
 )
 
+// CommitMode says how the calls of a Publish job use transactions.
+type CommitMode int
+
+const (
+	SharedCommits CommitMode = iota // concurrent calls share a transaction
+	CommitPerCall                   // each call has its own, on one of the job's IDs
+	NoCommits                       // the writes are not atomic
+)
+
 // Job is one measurement of one client.
 type Job struct {
 	Kind     Kind          `json:"kind"`
@@ -69,6 +81,11 @@ type Job struct {
 	Size    int    `json:"size"`    // of a value
 	Codec   string `json:"codec"`   // as in Kafka's compression.type
 
+	Callers     int        `json:"callers"`
+	Commits     CommitMode `json:"commits"`
+	Payments    string     `json:"payments"`     // a compacted topic
+	RejectEvery int64      `json:"reject_every"` // if not 0, one in this many orders is invalid
+
 	// Prepared is a file with a line for each transaction: the transactional ID, the
 	// producer ID, the epoch and the text of its PreparedTxn, with spaces between them.
 	Prepared string `json:"prepared"`
@@ -76,7 +93,7 @@ type Job struct {
 
 	Input   string        `json:"input"`   // the topic that a loop reads
 	Backlog int           `json:"backlog"` // the number of records in Input
-	RampUp  time.Duration `json:"ramp_up"` // the time after a job's first commit, or Follow's first input, that is not measured
+	RampUp  time.Duration `json:"ramp_up"` // the time after a job's first commit, Follow's first input or Publish's first call, that is not measured
 	// Keep suspends the loop between jobs. Otherwise each job starts a new group.
 	Keep  bool `json:"keep"`
 	Rekey bool `json:"rekey"` // the output gets new keys, which spread it over all partitions
@@ -113,7 +130,7 @@ type Sample struct {
 	Wall    time.Duration `json:"wall"`
 	CPU     time.Duration `json:"cpu"`
 	Allocs  uint64        `json:"allocs,omitempty"`
-	// P50 and P99 are latencies: of a record for Follow, and otherwise from begin to commit.
+	// P50 and P99 are latencies: of a record for Follow, of a call for Publish, and otherwise from begin to commit.
 	P50 time.Duration `json:"p50,omitempty"`
 	P99 time.Duration `json:"p99,omitempty"`
 	// Memory is in bytes: the peak resident size of the process for Commit, the heap for each key

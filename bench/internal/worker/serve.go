@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"sync/atomic"
 )
 
 // Client is the library that a worker measures. Nothing closes it: the process exits.
@@ -80,6 +81,9 @@ type worker struct {
 	groups    int   // started so far
 	values    values
 	baseline  int // live bytes before there was a client
+
+	writeOrder OrderWriter  // nil before the first Publish job
+	orders     atomic.Int64 // begun so far
 }
 
 func (w *worker) do(ctx context.Context, job Job) (_ Sample, err error) {
@@ -100,6 +104,8 @@ func (w *worker) do(ctx context.Context, job Job) (_ Sample, err error) {
 		return w.produce(ctx, job)
 	case Transact:
 		return w.transact(ctx, job)
+	case Publish:
+		return w.publish(ctx, job)
 	case Commit:
 		return w.commit(ctx, job)
 	case Idle:

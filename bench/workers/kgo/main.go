@@ -61,12 +61,21 @@ func (c *client) Producer(ctx context.Context, id string) (worker.Producer, erro
 	}, nil
 }
 
-func (c *client) single(ctx context.Context, id string) (worker.Producer, error) {
+// transactional creates a client and initializes its transactional ID.
+func (c *client) transactional(ctx context.Context, id string) (*kgo.Client, error) {
 	cl, err := kgo.NewClient(append(slices.Clone(c.opts), kgo.TransactionalID(id))...)
 	if err != nil {
 		return nil, err
 	}
 	if _, _, err := cl.ProducerID(ctx); err != nil {
+		return nil, err
+	}
+	return cl, nil
+}
+
+func (c *client) single(ctx context.Context, id string) (worker.Producer, error) {
+	cl, err := c.transactional(ctx, id)
+	if err != nil {
 		return nil, err
 	}
 	var failure atomic.Pointer[error]
