@@ -20,4 +20,7 @@
 //
 // A violation is reported with the transactional ID, the results of the calls, the evidence
 // for the outcome, and what was done to the nodes and when.
+//
+// [Publish] runs a publisher through the same faults, and [PublishInOutage] runs one while a single
+// partition accepts no records. Both compare each call's result with what kgo reads.
 package torture

@@ -4,12 +4,25 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"time"
 )
 
 // requestTimeout is how long the clients wait for most responses. For a Produce they wait twice
 // as long.
 const requestTimeout = 10 * time.Second
+
+// Fault is something that a run does to a node.
+type Fault int
+
+// The faults of [Config.Schedule].
+const (
+	ShortFreeze Fault = iota // for 5 to 9 s
+	LongFreeze               // for 9 to 25 s
+	ShortCut                 // for less than the request timeout
+	LongCut                  // for more than the request timeout
+	Kill                     // with a restart within 4 s
+)
 
 // disturb freezes, cuts off or kills one node after another until Duration is over and there
 // were enough of each. All nodes are running when it returns.
@@ -24,23 +37,25 @@ func (r *run) disturb(ctx context.Context) error {
 		if err := pause(ctx, r.cfg.Rest); err != nil {
 			return err
 		}
-		if time.Now().After(end) && freezes >= r.cfg.Freezes && kills >= r.cfg.Kills && longCuts > 0 {
+		lacksLongCut := longCuts == 0 && slices.Contains(r.cfg.Schedule, LongCut)
+		hasEnoughFaults := freezes >= r.cfg.Freezes && kills >= r.cfg.Kills && !lacksLongCut
+		if time.Now().After(end) && hasEnoughFaults {
 			return r.c.Unwedge(ctx)
 		}
 		var err error
-		switch i % 6 {
-		case 1:
+		switch r.cfg.Schedule[i%len(r.cfg.Schedule)] {
+		case ShortCut:
 			err = r.cut(ctx, rng.IntN(r.cfg.Sessions), between(rng, 500*time.Millisecond, 4*time.Second))
-		case 4:
+		case LongCut:
 			longCuts++
 			err = r.cut(ctx, rng.IntN(r.cfg.Sessions), longCut(rng, longCuts))
-		case 3:
+		case Kill:
 			kills++
 			err = r.kill(ctx, 1+rng.IntN(r.c.Spec().Nodes), between(rng, 0, 4*time.Second))
-		case 5:
+		case LongFreeze:
 			freezes++
 			err = r.freeze(ctx, rng.IntN(r.cfg.Sessions), between(rng, 9*time.Second, 25*time.Second))
-		default:
+		case ShortFreeze:
 			freezes++
 			err = r.freeze(ctx, rng.IntN(r.cfg.Sessions), between(rng, 5*time.Second, 9*time.Second))
 		}

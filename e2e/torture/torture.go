@@ -26,6 +26,9 @@ type Config struct {
 	Freezes  int           // minimum number of freezes
 	Kills    int           // minimum number of kills
 	Rest     time.Duration // time with all nodes up before the next freeze, cut or kill; default 3 s
+	// Schedule is the order of the faults, which repeats. The default has every kind. It must have
+	// the kinds that Freezes and Kills require.
+	Schedule []Fault
 	// FaultEvery is the interval between network faults; default 200 ms. A negative value
 	// disables them.
 	FaultEvery time.Duration
@@ -45,6 +48,9 @@ func (c Config) withDefaults() Config {
 	}
 	if c.Rest <= 0 {
 		c.Rest = 3 * time.Second
+	}
+	if len(c.Schedule) == 0 {
+		c.Schedule = []Fault{ShortFreeze, ShortCut, ShortFreeze, Kill, LongCut, LongFreeze}
 	}
 	if c.FaultEvery == 0 {
 		c.FaultEvery = 200 * time.Millisecond
