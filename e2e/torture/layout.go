@@ -44,10 +44,26 @@ func isolatePartition(ctx context.Context, admin *kgo.Client, topic string, sick
 	}
 	others := slices.DeleteFunc([]int32{1, 2, 3}, func(node int32) bool { return node == controller })
 	l := &layout{admin: admin, topic: topic, sickness: sickness, victim: others[0], survivors: []int32{controller, others[1]}}
+	if sickness == Offline {
+		if err := l.allowOneReplica(ctx); err != nil {
+			return nil, fmt.Errorf("lowering the minimum ISR: %w", err)
+		}
+	}
 	if err := retry(ctx, l.reassign); err != nil {
 		return nil, fmt.Errorf("moving replicas away from node %d: %w", l.victim, err)
 	}
 	return l, nil
+}
+
+// allowOneReplica lowers the topic's minimum ISR to 1. A partition that was reassigned to fewer replicas than its
+// minimum ISR gets no leader when its killed node returns.
+func (l *layout) allowOneReplica(ctx context.Context) error {
+	minISR := []kadm.AlterConfig{{Name: "min.insync.replicas", Value: kadm.StringPtr("1")}}
+	altered, err := kadm.NewClient(l.admin).AlterTopicConfigs(ctx, minISR, l.topic)
+	if err != nil {
+		return err
+	}
+	return altered[0].Err
 }
 
 // activeController returns the leader of the quorum. Metadata responses name a random broker instead.
@@ -78,7 +94,7 @@ func (l *layout) replicas(topic string, partition int32) []int32 {
 	case !l.isSick(topic, partition):
 		return []int32{l.survivors[partition%2], l.survivors[1-partition%2]}
 	case l.sickness == Offline:
-		return []int32{l.victim} // Kafka lowers the minimum ISR to the number of replicas
+		return []int32{l.victim}
 	}
 	return []int32{l.survivors[1], l.victim}
 }

@@ -116,7 +116,7 @@ func (r *publishRun) verifyCalls(ctx context.Context) error {
 	defer cancel()
 	r.cfg.Log("the publisher is closed; reading the topic")
 	if err := readback.AwaitEnded(ctx, r.c.Opts(), r.topic); err != nil {
-		return fmt.Errorf("the publisher has left a transaction open: %w", err)
+		return fmt.Errorf("waiting for all transactions to end: %w", err)
 	}
 	records, err := readback.Visible(ctx, r.c.Opts(), r.topic)
 	if err != nil {
