@@ -13,6 +13,7 @@ import (
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/txn/writer"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -23,8 +24,10 @@ const stallCheckInterval = 250 * time.Millisecond
 // attempt is one transaction for a group of calls.
 type attempt struct {
 	group        []*call
+	isScout      bool
 	producerOpts []kgo.ProducerOpt
 	quarantine   *quarantine
+	scouts       *scouts
 	avoided      *avoidedPartitions
 	latency      *ackLatency
 	onStall      func()          // called at each check that finds the attempt stalled
@@ -177,26 +180,31 @@ func (a *attempt) endWriting(stepErr error) (hasStalled bool, err error) {
 // watch handles a stall of the attempt, until ctx is done. lending is done once the pool has stopped.
 //
 // A stalled group is interrupted, to free its calls for healthy partitions. For a lone call, another attempt would
-// only tie up another ID, so it continues for as long as its caller waits.
+// only tie up another ID. So it continues for as long as its caller waits, and counts as a scout.
 func (a *attempt) watch(ctx context.Context, cancel context.CancelFunc, lending context.Context) {
-	ticks := time.Tick(stallCheckInterval)
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticks:
-		}
+	hasJoinedScouts := false
+	for wait.Sleep(ctx, stallCheckInterval) {
 		if !a.isOverdue() {
 			continue
 		}
 		overdue, reason := a.markStalled()
 		a.quarantine.report(overdue, reason)
+
 		isShared := len(a.group) > 1
 		isAbandoned := a.group[0].ctx.Err() != nil || lending.Err() != nil
-		if isShared || isAbandoned {
+		mustJoinScouts := len(overdue) > 0 && !a.isScout && !hasJoinedScouts
+		mayContinue := !isShared && !isAbandoned
+		if mayContinue && mustJoinScouts {
+			hasJoinedScouts = a.scouts.tryJoin()
+			mayContinue = hasJoinedScouts
+		}
+		if !mayContinue {
 			a.interrupt(cancel)
 		}
 		a.onStall()
+	}
+	if hasJoinedScouts {
+		a.scouts.leave()
 	}
 }
 
@@ -221,7 +229,7 @@ func (a *attempt) markStalled() (overdue []destination, reason error) {
 	if !a.hasStalled {
 		a.hasStalled = true
 		a.avoided.add(a, unwritten)
-		a.quarantine.add(overdue)
+		a.quarantine.add(overdue, reason)
 		for _, c := range a.group {
 			c.freeSpace()
 		}

@@ -15,7 +15,7 @@ import (
 // A call takes these steps, the first four in its own goroutine:
 //
 //  1. It checks its records, and predicts their partitions. So a wrong topic delays and fails nobody else.
-//  2. If one of those partitions has stalled, it waits for that partition (quarantine.go).
+//  2. If one of those partitions has stalled, it waits for that partition (quarantine.go, scouts.go).
 //  3. It takes space in the buffer, and copies its records (buffer.go, call.go).
 //  4. It joins the queue, which forms groups of calls (queue.go).
 //  5. An attempt writes its group in one transaction (attempt.go).
@@ -89,8 +89,8 @@ func (p *Publisher) try(c *call) error {
 	if err := p.predictPartitions(c); err != nil {
 		return c.notCommitted(err)
 	}
-	if stalled := p.quarantine.find(c.destinations); stalled != nil {
-		return p.awaitPartition(c, stalled)
+	if s, stalled := p.quarantine.find(c.destinations); s != nil {
+		return p.awaitPartition(c, s, stalled)
 	}
 	if err := c.copyInto(p.buffer); err != nil {
 		return c.notCommitted(err)
@@ -115,31 +115,31 @@ func (p *Publisher) predictPartitions(c *call) error {
 	c.destinations = make([]destination, len(c.records))
 	for i := range c.records {
 		r := &c.records[i]
-		partition, err := p.preview.Partition(r)
+		d, err := p.preview.Destination(r)
 		if err != nil {
-			partition, err = p.lookUpPartition(c.ctx, r)
+			d, err = p.lookUpPartition(c.ctx, r)
 		}
 		if err != nil {
 			return err
 		}
-		c.destinations[i] = destination{r.Topic, partition}
+		c.destinations[i] = d
 	}
 	return nil
 }
 
-func (p *Publisher) lookUpPartition(ctx context.Context, r *kgo.Record) (int32, error) {
+func (p *Publisher) lookUpPartition(ctx context.Context, r *kgo.Record) (destination, error) {
 	ctx, release := wait.JoinContext(ctx, door.Of(p.pool).Lending())
 	defer release()
-	partition, err := p.preview.AwaitPartition(ctx, r)
+	d, err := p.preview.AwaitDestination(ctx, r)
 	if stopped := door.Of(p.pool).Stopped(); stopped != nil {
-		return 0, stopped
+		return destination{}, stopped
 	}
-	return partition, err
+	return d, err
 }
 
 // awaitPartition waits until a stalled partition has recovered, or until c may try it as its scout.
-func (p *Publisher) awaitPartition(c *call, stalled *stalledPartition) error {
-	endScouting, isScout := p.quarantine.await(stalled, c.ctx.Done(), door.Of(p.pool).Lending().Done())
+func (p *Publisher) awaitPartition(c *call, s *stall, stalled destination) error {
+	endScouting, isScout := p.scouts.await(c.ctx, s)
 	if !isScout {
 		return errStartOver
 	}
@@ -149,10 +149,10 @@ func (p *Publisher) awaitPartition(c *call, stalled *stalledPartition) error {
 	}
 	go func() {
 		defer endScouting()
-		p.runner.run([]*call{c}, outsideQueue)
-		if p.preview.IsMissing(stalled.topic) {
+		p.runner.runScout(c)
+		if p.preview.IsMissing(stalled.Topic) {
 			// The topic was deleted. Its waiting calls now fail together, instead of one scout at a time.
-			p.quarantine.release(stalled.destination)
+			p.quarantine.release(stalled)
 		}
 	}()
 	return p.awaitResult(c)

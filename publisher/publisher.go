@@ -27,6 +27,7 @@ type Publisher struct {
 	pool       *txnsession.Pool
 	preview    *writer.Preview
 	quarantine *quarantine
+	scouts     *scouts
 	buffer     *buffer
 	queue      *queue
 	runner     *runner
@@ -67,12 +68,13 @@ func New(nc *netclient.Client, prefix string, opts ...Opt) (*Publisher, error) {
 		pool:       pool,
 		preview:    writer.NewPreview(tc, longestID, limits, source),
 		quarantine: newQuarantine(tc.Logger(), prefix),
+		scouts:     newScouts(door.Of(pool).Lending().Done()),
 		buffer:     newBuffer(limits.MaxBufferedRecords, limits.MaxBufferedBytes),
 		log:        tc.Logger(),
 		timeout:    limits.RecordTimeout,
 		drained:    make(chan struct{}),
 	}
-	p.runner = &runner{pool: pool, producerOpts: cfg.producerOpts, quarantine: p.quarantine}
+	p.runner = &runner{pool: pool, producerOpts: cfg.producerOpts, quarantine: p.quarantine, scouts: p.scouts}
 	p.queue = &queue{run: p.runner.runShared}
 	return p, nil
 }

@@ -1,12 +1,16 @@
 package publisher
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 )
 
@@ -18,17 +22,18 @@ import (
 // Halving alone was rejected, because each step would wait for another stall and tie up another ID. A quarantine
 // for the whole topic was rejected, because its healthy partitions need the throughput of shared transactions.
 
+// If a broker with hundreds of partitions dies, each group has a record for one that is not in quarantine yet. So once
+// maxStallsPerLeader partitions of a leader have stalled, with no acknowledgement from it in between, the leader takes
+// the place of any further ones. Its quarantine ends after leaderQuarantine at the latest. By then, Kafka has usually
+// moved its partitions, and their calls must not wait for a scout whose own partition has no other replica.
+//
+// A stall with an error code does not count. A broker has then responded, and the leader's other partitions may be healthy.
 const (
-	// maxScouts limits the sessions that the scouts of all partitions hold, and leaves the rest to healthy calls.
-	maxScouts = 24
-	// While manyScouts run, no partition gets a second one. Five stalled partitions would otherwise reach maxScouts, and a
-	// healthy partition that is put in quarantine later would get no scout to release it.
-	manyScouts = 8
-	// A partition's next scout follows the last one after firstScoutDelay, plus scoutDelayFactor times the time since
-	// the first one. The last scout's own ID may be what is stuck, but each further scout can tie up another ID.
-	firstScoutDelay  = 500 * time.Millisecond
-	scoutDelayFactor = 3
+	maxStallsPerLeader = 6
+	leaderQuarantine   = 10 * time.Second
+)
 
+const (
 	// firstWarningDelay keeps a healthy partition out of the log: one that was in a stalled attempt leaves the
 	// quarantine with its first scout.
 	firstWarningDelay = time.Second
@@ -36,154 +41,126 @@ const (
 )
 
 // destination is where a record will probably be written.
-type destination struct {
-	topic     string
-	partition int32 // may be writer.AnyPartition
-}
-
-func (d destination) String() string {
-	if d.partition == writer.AnyPartition {
-		return fmt.Sprintf("a partition of topic %q", d.topic)
-	}
-	return fmt.Sprintf("partition %d of topic %q", d.partition, d.topic)
-}
+type destination = writer.Destination
 
 // quarantine holds the stalled partitions. It is safe for concurrent use.
 type quarantine struct {
 	log    kgo.Logger
 	prefix string
-	scouts chan struct{} // holds a value for each scout that has not released its session
 
-	mu      sync.Mutex
-	stalled map[destination]*stalledPartition
+	mu             sync.Mutex // guards what follows
+	partitions     map[coordinator.Partition]*stall
+	leaders        map[int32]*stall
+	stallsOfLeader map[int32]int // how many of its partitions have stalled since its last acknowledgement
 }
 
-// stalledPartition is a partition's stay in quarantine.
-type stalledPartition struct {
-	destination
+// stall is the stay of a partition or a leader in quarantine.
+type stall struct {
+	since time.Time
+	over  chan struct{} // closed at the end of the stay
 
-	since    time.Time
-	turn     chan struct{} // holds a value until the next scout is due
-	released chan struct{} // closed at the end of the stay
-
-	firstScoutAt time.Time // used only by the call that has the turn
+	turn         chan struct{} // holds a value until the next scout is due
+	firstScoutAt time.Time     // used only by the call that has the turn
 
 	// quarantine.mu guards what follows.
 	reason   error // what the last stalled attempt was waiting for; may be nil
 	warnedAt time.Time
 }
 
+func newStall() *stall {
+	return &stall{since: time.Now(), over: make(chan struct{}), turn: make(chan struct{}, 1)}
+}
+
 func newQuarantine(log kgo.Logger, prefix string) *quarantine {
 	return &quarantine{
-		log:     log,
-		prefix:  prefix,
-		scouts:  make(chan struct{}, maxScouts),
-		stalled: make(map[destination]*stalledPartition),
+		log:            log,
+		prefix:         prefix,
+		partitions:     make(map[coordinator.Partition]*stall),
+		leaders:        make(map[int32]*stall),
+		stallsOfLeader: make(map[int32]int),
 	}
 }
 
-// add puts partitions in quarantine, unless they are there already.
-func (q *quarantine) add(overdue []destination) {
+// add puts partitions in quarantine, unless they are there already. reason is what their attempt waits for, or nil.
+func (q *quarantine) add(overdue []destination, reason error) {
+	_, hasErrorCode := errors.AsType[*kerr.Error](reason)
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, d := range overdue {
-		if q.stalled[d] == nil {
-			q.stalled[d] = &stalledPartition{
-				destination: d,
-				since:       time.Now(),
-				turn:        make(chan struct{}, 1),
-				released:    make(chan struct{}),
-			}
+		if q.stallOfLocked(d) != nil {
+			continue
+		}
+		mayBeTheLeader := d.Leader >= 0 && !hasErrorCode
+		if mayBeTheLeader {
+			q.stallsOfLeader[d.Leader]++
+		}
+		if mayBeTheLeader && q.stallsOfLeader[d.Leader] > maxStallsPerLeader {
+			q.addLeaderLocked(d.Leader)
+		} else {
+			q.partitions[d.Partition] = newStall()
 		}
 	}
 }
 
-// release ends the quarantine of d, if there is one.
+func (q *quarantine) addLeaderLocked(leader int32) {
+	s := newStall()
+	q.leaders[leader] = s
+	time.AfterFunc(leaderQuarantine, func() {
+		q.mu.Lock()
+		defer q.mu.Unlock()
+		if q.leaders[leader] == s {
+			endStall(q.leaders, leader)
+		}
+	})
+}
+
+// release ends the quarantine of d's partition and of its leader.
 func (q *quarantine) release(d destination) {
 	q.mu.Lock()
-	s := q.stalled[d]
-	delete(q.stalled, d)
+	s := q.stallOfLocked(d)
 	wasLogged := s != nil && !s.warnedAt.IsZero()
+	endStall(q.partitions, d.Partition)
+	endStall(q.leaders, d.Leader)
+	delete(q.stallsOfLeader, d.Leader)
 	q.mu.Unlock()
-	if s != nil {
-		close(s.released)
-	}
 	if wasLogged {
 		q.log.Log(kgo.LogLevelInfo, "calls of Publish no longer wait for a partition",
-			"prefix", q.prefix, "topic", d.topic, "partition", d.partition)
+			"prefix", q.prefix, "topic", d.Topic, "partition", d.Index)
 	}
 }
 
-// find returns the stalled partition that a call for these destinations must wait for, or nil.
+// endStall removes the stall of key, if there is one, and wakes its calls.
+func endStall[K coordinator.Partition | int32](stalls map[K]*stall, key K) {
+	if s := stalls[key]; s != nil {
+		close(s.over)
+		delete(stalls, key)
+	}
+}
+
+func (q *quarantine) stallOfLocked(d destination) *stall {
+	return cmp.Or(q.partitions[d.Partition], q.leaders[d.Leader])
+}
+
+// find returns the stall that a call for these destinations must wait for, and its destination. It returns nil if
+// there is none.
 //
-// It prefers a partition whose next scout is not due. Otherwise the call would become the scout of another, probably
+// It prefers a stall whose next scout is not due. Otherwise the call would become the scout of another, probably
 // healthy partition, and stall.
-func (q *quarantine) find(destinations []destination) (found *stalledPartition) {
+func (q *quarantine) find(destinations []destination) (found *stall, at destination) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for _, d := range destinations {
-		s := q.stalled[d]
+		s := q.stallOfLocked(d)
 		if s == nil {
 			continue
 		}
 		isTurnTaken := len(s.turn) > 0
 		if isTurnTaken {
-			return s
+			return s, d
 		}
-		found = s
+		found, at = s, d
 	}
-	return found
-}
-
-// await waits until the caller is the next scout of s. The scout calls end when it has released its session.
-// isScout is false if s leaves the quarantine first, or if canceled or stopped is closed.
-func (q *quarantine) await(s *stalledPartition, canceled, stopped <-chan struct{}) (end func(), isScout bool) {
-	take := func(places chan<- struct{}) bool {
-		select {
-		case places <- struct{}{}:
-			return true
-		case <-s.released:
-		case <-canceled:
-		case <-stopped:
-		}
-		return false
-	}
-	hasTurn := take(s.turn)
-	if !hasTurn {
-		return nil, false
-	}
-	mayHoldSession := take(q.scouts)
-	if !mayHoldSession {
-		<-s.turn
-		return nil, false
-	}
-	if s.firstScoutAt.IsZero() {
-		s.firstScoutAt = time.Now()
-	}
-	delay := firstScoutDelay + scoutDelayFactor*time.Since(s.firstScoutAt)
-	ended := make(chan struct{})
-	go func() {
-		q.awaitNextScout(delay, ended)
-		<-s.turn
-	}()
-	return func() {
-		<-q.scouts
-		close(ended)
-	}, true
-}
-
-// awaitNextScout returns when a scout has ended, or when another may run beside it.
-func (q *quarantine) awaitNextScout(delay time.Duration, ended <-chan struct{}) {
-	for {
-		select {
-		case <-ended:
-			return
-		case <-time.After(delay):
-		}
-		if len(q.scouts) < manyScouts {
-			return
-		}
-	}
+	return found, at
 }
 
 // report records what a stalled attempt is waiting for, and logs those of its partitions that stay in quarantine.
@@ -192,7 +169,7 @@ func (q *quarantine) report(overdue []destination, reason error) {
 		isWarningDue := q.recordReason(d, reason)
 		if isWarningDue {
 			q.log.Log(kgo.LogLevelWarn, "a partition has stalled, and its calls of Publish wait; check its leader and its in-sync replicas",
-				"prefix", q.prefix, "topic", d.topic, "partition", d.partition, "err", reason)
+				"prefix", q.prefix, "topic", d.Topic, "partition", d.Index, "leader", d.Leader, "err", reason)
 		}
 	}
 }
@@ -201,7 +178,7 @@ func (q *quarantine) report(overdue []destination, reason error) {
 func (q *quarantine) recordReason(d destination, reason error) (isWarningDue bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	s := q.stalled[d]
+	s := q.stallOfLocked(d)
 	if s == nil {
 		return false
 	}
@@ -215,14 +192,14 @@ func (q *quarantine) recordReason(d destination, reason error) (isWarningDue boo
 
 // explain adds the stalled partition among a call's destinations, if any, to the error that ends the call's wait.
 func (q *quarantine) explain(err error, destinations []destination) error {
-	s := q.find(destinations)
+	s, d := q.find(destinations)
 	if s == nil {
 		return err
 	}
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if s.reason == nil {
-		return fmt.Errorf("%w; %v has stalled", err, s.destination)
+		return fmt.Errorf("%w; %v has stalled", err, d)
 	}
-	return fmt.Errorf("%w; %v has stalled; last attempt: %w", err, s.destination, s.reason)
+	return fmt.Errorf("%w; %v has stalled; last attempt: %w", err, d, s.reason)
 }

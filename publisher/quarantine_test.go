@@ -188,14 +188,19 @@ func TestLongStallOfSixPartitionsLeavesScoutsToOthers(t *testing.T) {
 	}, txntest.SeedTopics(offline, "wide"))
 }
 
-// takeBelowMinISR makes the sick partition reject the requests that begin with it, although it has a leader.
-func (k *kit) takeBelowMinISR() *faultnet.Injection {
+// takeBelowMinISR makes the partitions from first to last reject the requests that begin with them, although they have
+// a leader.
+func (k *kit) takeBelowMinISR(first, last int32) *faultnet.Injection {
 	return k.Net.Inject(faultnet.Fault{
 		Key: int16(kmsg.Produce), Node: faultnet.Any, Times: faultnet.Forever,
 		Action: faultnet.Answer, Code: kerr.NotEnoughReplicas.Code,
 		Match: func(r faultnet.Request) bool {
 			req, err := r.Decode()
-			return err == nil && req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Partition == sick
+			if err != nil {
+				return false
+			}
+			partition := req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Partition
+			return first <= partition && partition <= last
 		},
 	})
 }
@@ -219,7 +224,7 @@ func TestRecordsWithoutAKeyAvoidAPartitionOnlyWhileItIsStalled(t *testing.T) {
 			}
 			return used, stalled
 		}
-		fault := k.takeBelowMinISR()
+		fault := k.takeBelowMinISR(sick, sick)
 		used, stalled := publishRound()
 		require.Len(k, used, partitions-1)
 		require.Len(k, stalled, 1)
@@ -243,4 +248,18 @@ func TestRecordDeliveryTimeoutEndsTheWaitForAStalledPartition(t *testing.T) {
 			require.Less(k, r.took, 3*time.Second)
 		}
 	})
+}
+
+func TestLoneCallsForManyStalledPartitionsCountAsScouts(t *testing.T) {
+	const offline = 40
+	inBubble(t, func(k *kit) {
+		pub := k.publisher()
+		for partition := range int32(offline) {
+			_, err := k.cluster.TakeOffline("wide", partition)
+			require.NoError(k, err)
+			start(k.Ctx(), pub, wideRecord(partition))
+			time.Sleep(time.Second)
+		}
+		require.NoError(k, pub.Publish(k.Within(time.Second), record(0, "healthy")))
+	}, txntest.SeedTopics(offline, "wide"))
 }

@@ -14,6 +14,7 @@ type runner struct {
 	pool         *txnsession.Pool
 	producerOpts []kgo.ProducerOpt
 	quarantine   *quarantine
+	scouts       *scouts
 	avoided      avoidedPartitions
 	latency      ackLatency
 }
@@ -26,7 +27,8 @@ func (r *runner) runShared(calls []*call, makeRoom func()) {
 	group := make([]*call, 0, len(calls))
 	for _, c := range calls {
 		isCanceled := c.ctx.Err() != nil
-		wouldStall := r.quarantine.find(c.destinations) != nil
+		s, _ := r.quarantine.find(c.destinations)
+		wouldStall := s != nil
 		if isCanceled || wouldStall {
 			c.finish(errStartOver)
 		} else {
@@ -37,16 +39,23 @@ func (r *runner) runShared(calls []*call, makeRoom func()) {
 		makeRoom()
 		return
 	}
-	r.run(group, makeRoom)
+	r.newAttempt(group, makeRoom).run(r.pool)
 }
 
-// run makes one attempt, and calls makeRoom when that has stalled or has its result. It returns when the attempt has
-// released its session, which can be long after that.
-func (r *runner) run(group []*call, makeRoom func()) {
-	a := &attempt{
+// runScout runs c alone. It returns when the session is released, which can be long after c has its result.
+func (r *runner) runScout(c *call) {
+	a := r.newAttempt([]*call{c}, outsideQueue)
+	a.isScout = true
+	a.run(r.pool)
+}
+
+// newAttempt returns an attempt that calls makeRoom when it has stalled or has its result.
+func (r *runner) newAttempt(group []*call, makeRoom func()) *attempt {
+	return &attempt{
 		group:        group,
 		producerOpts: r.producerOpts,
 		quarantine:   r.quarantine,
+		scouts:       r.scouts,
 		avoided:      &r.avoided,
 		latency:      &r.latency,
 		onStall:      makeRoom,
@@ -55,7 +64,6 @@ func (r *runner) run(group []*call, makeRoom func()) {
 			makeRoom()
 		},
 	}
-	a.run(r.pool)
 }
 
 // settle gives each call of a group its result, or another attempt.

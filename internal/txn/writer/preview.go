@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	kafkarequest "github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/wait"
@@ -29,8 +30,20 @@ type Preview struct {
 	partitioners map[string]kgo.TopicPartitioner // by topic; only for topics that have been found
 }
 
-// AnyPartition stands for the partition of a record that may go to any, such as one without a key.
-const AnyPartition = -1
+// Destination is where a record will probably be written.
+type Destination struct {
+	coordinator.Partition // its Index is -1 if the record may go to any partition, as without a key
+
+	Leader int32 // -1 if there is none, or the partition is not known
+}
+
+// String names the partition for an error message.
+func (d Destination) String() string {
+	if d.Index < 0 {
+		return fmt.Sprintf("a partition of topic %q", d.Topic)
+	}
+	return fmt.Sprintf("partition %d of topic %q", d.Index, d.Topic)
+}
 
 // NewPreview returns a preview of the writers that have these options, and no longer ID than transactionalID.
 func NewPreview(tc *transport.Client, transactionalID string, opts Options, source SourceOptions) *Preview {
@@ -73,15 +86,15 @@ func (p *Preview) Check(r *kgo.Record) (bytes int64, err error) {
 	return bytes, nil
 }
 
-// Partition returns r's partition according to the cached metadata, or AnyPartition. It fails if the cache lacks
+// Destination returns where r would go according to the cached metadata. It fails if the cache lacks
 // the topic or the partition.
-func (p *Preview) Partition(r *kgo.Record) (int32, error) {
+func (p *Preview) Destination(r *kgo.Record) (Destination, error) {
 	metadata := p.cluster.CachedTopic(r.Topic)
 	switch {
 	case metadata == nil:
-		return 0, errNoMetadata
+		return Destination{}, errNoMetadata
 	case metadata.Err != nil:
-		return 0, metadata.Err
+		return Destination{}, metadata.Err
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -90,8 +103,9 @@ func (p *Preview) Partition(r *kgo.Record) (int32, error) {
 		partitioner = p.source.Partitioner.ForTopic(r.Topic)
 		p.partitioners[r.Topic] = partitioner
 	}
+	d := Destination{Partition: coordinator.Partition{Topic: r.Topic, Index: -1}, Leader: -1}
 	if !partitioner.RequiresConsistency(r) {
-		return AnyPartition, nil
+		return d, nil
 	}
 	count := len(metadata.Partitions)
 	var chosen int
@@ -101,43 +115,45 @@ func (p *Preview) Partition(r *kgo.Record) (int32, error) {
 		chosen = partitioner.Partition(r, count)
 	}
 	if chosen < 0 || chosen >= count {
-		return 0, &noPartitionError{chosen, count}
+		return Destination{}, &noPartitionError{chosen, count}
 	}
-	return int32(chosen), nil
+	d.Index = int32(chosen)
+	d.Leader = metadata.Partitions[chosen].Leader
+	return d, nil
 }
 
-// AwaitPartition is Partition, but requests metadata. Like a writer, it waits for a missing topic or partition for
+// AwaitDestination is Destination, but requests metadata. Like a writer, it waits for a missing topic or partition for
 // UnknownTopicRetries, and for the brokers until ctx is done.
-func (p *Preview) AwaitPartition(ctx context.Context, r *kgo.Record) (int32, error) {
+func (p *Preview) AwaitDestination(ctx context.Context, r *kgo.Record) (Destination, error) {
 	var failures lookupFailures
 	for try := 1; ; try++ {
-		partition, err := p.lookUp(ctx, r)
+		d, err := p.lookUp(ctx, r)
 		if err == nil {
-			return partition, nil
+			return d, nil
 		}
 		err = fmt.Errorf("topic %q: %w", r.Topic, err)
 		isFinal := failures.add(err, &p.opts)
 		if isFinal {
-			return 0, transport.DeniedTopic(err, kmsg.ACLOperationWrite, r.Topic)
+			return Destination{}, transport.DeniedTopic(err, kmsg.ACLOperationWrite, r.Topic)
 		}
 		if !wait.Sleep(ctx, limitedBackoff(p.backoffFn, try)) {
-			return 0, withLastAttempt(contextError(ctx), err)
+			return Destination{}, withLastAttempt(contextError(ctx), err)
 		}
 	}
 }
 
-// lookUp requests the metadata that the cache lacks for r, and then returns r's partition.
-func (p *Preview) lookUp(ctx context.Context, r *kgo.Record) (int32, error) {
-	partition, err := p.Partition(r)
+// lookUp requests the metadata that the cache lacks for r, and then returns r's destination.
+func (p *Preview) lookUp(ctx context.Context, r *kgo.Record) (Destination, error) {
+	d, err := p.Destination(r)
 	if err == nil {
-		return partition, nil
+		return d, nil
 	}
 	missing, _ := errors.AsType[*noPartitionError](err)
 	err = requestMetadata(ctx, p.cluster, r.Topic, missing)
 	if err != nil && !IsNoPartition(err) {
-		return 0, err
+		return Destination{}, err
 	}
-	return p.Partition(r)
+	return p.Destination(r)
 }
 
 // IsMissing reports whether the brokers have last said that the topic does not exist.
