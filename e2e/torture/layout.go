@@ -18,8 +18,9 @@ type Sickness string
 
 // The kinds of outage.
 const (
-	Offline     Sickness = "offline"       // its only replica is down
-	BelowMinISR Sickness = "below-min-isr" // its leader runs, and its only follower is down
+	Offline      Sickness = "offline"        // its only replica is down
+	BelowMinISR  Sickness = "below-min-isr"  // its leader runs, and its only follower is down
+	RaisedMinISR Sickness = "raised-min-isr" // the same, but the follower has left the ISR before the minimum is raised
 )
 
 // sickPartition is the last partition of a run's topic.
@@ -44,8 +45,10 @@ func isolatePartition(ctx context.Context, admin *kgo.Client, topic string, sick
 	}
 	others := slices.DeleteFunc([]int32{1, 2, 3}, func(node int32) bool { return node == controller })
 	l := &layout{admin: admin, topic: topic, sickness: sickness, victim: others[0], survivors: []int32{controller, others[1]}}
-	if sickness == Offline {
-		if err := l.allowOneReplica(ctx); err != nil {
+	// Offline needs this too: a partition that was reassigned to fewer replicas than its minimum ISR gets no leader
+	// when its killed node returns.
+	if sickness != BelowMinISR {
+		if err := l.setMinISR(ctx, "1"); err != nil {
 			return nil, fmt.Errorf("lowering the minimum ISR: %w", err)
 		}
 	}
@@ -55,10 +58,9 @@ func isolatePartition(ctx context.Context, admin *kgo.Client, topic string, sick
 	return l, nil
 }
 
-// allowOneReplica lowers the topic's minimum ISR to 1. A partition that was reassigned to fewer replicas than its
-// minimum ISR gets no leader when its killed node returns.
-func (l *layout) allowOneReplica(ctx context.Context) error {
-	minISR := []kadm.AlterConfig{{Name: "min.insync.replicas", Value: kadm.StringPtr("1")}}
+// setMinISR changes the minimum ISR of the whole topic.
+func (l *layout) setMinISR(ctx context.Context, replicas string) error {
+	minISR := []kadm.AlterConfig{{Name: "min.insync.replicas", Value: &replicas}}
 	altered, err := kadm.NewClient(l.admin).AlterTopicConfigs(ctx, minISR, l.topic)
 	if err != nil {
 		return err

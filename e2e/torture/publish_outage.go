@@ -36,7 +36,7 @@ type outageRun struct {
 	outage OutageConfig
 	layout *layout
 
-	killedAt    time.Time
+	beganAt     time.Time
 	restartedAt time.Time
 	recoveredAt time.Time
 }
@@ -59,6 +59,11 @@ func PublishInOutage(ctx context.Context, c *kafkatest.Cluster, cfg OutageConfig
 	if err != nil {
 		return OutageReport{}, err
 	}
+	if cfg.Sickness == RaisedMinISR {
+		if err := r.killVictim(ctx); err != nil {
+			return OutageReport{}, err
+		}
+	}
 	err = r.execute(ctx, r.arrive, r.causeOutage)
 	return r.phases(), err
 }
@@ -80,19 +85,31 @@ func (r *outageRun) arrive(ctx, until context.Context) {
 	running.Wait()
 }
 
-// causeOutage kills the node that only the sick partition needs, and restarts it later.
+// killVictim kills the node that only the sick partition needs, and waits until the metadata shows that.
+func (r *outageRun) killVictim(ctx context.Context) error {
+	r.happenedf("node %d is killed", r.layout.victim)
+	if err := r.c.Kill(int(r.layout.victim)); err != nil {
+		return err
+	}
+	r.count(func(p *Report) { p.Kills++ })
+	return retry(ctx, r.layout.checkOutage)
+}
+
+func (r *outageRun) makeSick(ctx context.Context) error {
+	if r.outage.Sickness == RaisedMinISR {
+		return r.layout.setMinISR(ctx, "2")
+	}
+	return r.killVictim(ctx)
+}
+
+// causeOutage makes the partition sick, and restarts the killed node later.
 func (r *outageRun) causeOutage(ctx context.Context) error {
 	node := int(r.layout.victim)
 	if err := pause(ctx, r.outage.Margin); err != nil {
 		return err
 	}
-	r.happenedf("node %d is killed", node)
-	r.killedAt = time.Now()
-	if err := r.c.Kill(node); err != nil {
-		return err
-	}
-	r.count(func(p *Report) { p.Kills++ })
-	if err := retry(ctx, r.layout.checkOutage); err != nil {
+	r.beganAt = time.Now()
+	if err := r.makeSick(ctx); err != nil {
 		return err
 	}
 	r.happenedf("partition %d is %s", sickPartition, r.outage.Sickness)
@@ -113,22 +130,22 @@ func (r *outageRun) causeOutage(ctx context.Context) error {
 func (r *outageRun) phases() OutageReport {
 	isSick := func(c *publication) bool { return slices.Contains(c.partitions, sickPartition) }
 	isSince := func(c *publication, event time.Time) bool { return !event.IsZero() && c.due.After(event) }
-	isInOutage := func(c *publication) bool { return isSince(c, r.killedAt) && !isSince(c, r.restartedAt) }
+	isInOutage := func(c *publication) bool { return isSince(c, r.beganAt) && !isSince(c, r.restartedAt) }
 	isHealthy := func(c *publication) bool { return isInOutage(c) && !isSick(c) }
 	var lastMiss time.Duration
 	for _, c := range r.calls {
 		if isHealthy(c) && !c.isTimely() {
-			lastMiss = max(lastMiss, c.due.Sub(r.killedAt))
+			lastMiss = max(lastMiss, c.due.Sub(r.beganAt))
 		}
 	}
 	return OutageReport{
 		PublishReport: r.summary(),
-		Before:        statsOf(r.calls, func(c *publication) bool { return !isSince(c, r.killedAt) }),
+		Before:        statsOf(r.calls, func(c *publication) bool { return !isSince(c, r.beganAt) }),
 		Healthy:       statsOf(r.calls, isHealthy),
 		Sick:          statsOf(r.calls, func(c *publication) bool { return isInOutage(c) && isSick(c) }),
 		Recovering:    statsOf(r.calls, func(c *publication) bool { return isSince(c, r.restartedAt) && !isSick(c) }),
 		Recovered:     statsOf(r.calls, func(c *publication) bool { return isSince(c, r.recoveredAt) && isSick(c) }),
-		AfterOnset:    statsOf(r.calls, func(c *publication) bool { return isHealthy(c) && c.due.Sub(r.killedAt) > onset }),
+		AfterOnset:    statsOf(r.calls, func(c *publication) bool { return isHealthy(c) && c.due.Sub(r.beganAt) > onset }),
 		LastMiss:      lastMiss,
 	}
 }

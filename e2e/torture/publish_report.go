@@ -111,14 +111,14 @@ func (r PublishReport) String() string {
 type OutageReport struct {
 	PublishReport
 
-	Before     CallStats // all calls before the kill
-	Healthy    CallStats // the calls for other partitions, from the kill until the restart begins
+	Before     CallStats // all calls before the start of the outage
+	Healthy    CallStats // the calls for other partitions, from the start of the outage until the restart begins
 	Sick       CallStats // the calls for the sick partition in that time
 	Recovering CallStats // the calls for other partitions after the restart has begun
 	Recovered  CallStats // the calls for the sick partition once its node is in sync
 
 	AfterOnset CallStats     // the part of Healthy after the onset
-	LastMiss   time.Duration // from the kill until the last call of Healthy that was not timely
+	LastMiss   time.Duration // from the start of the outage until the last call of Healthy that was not timely
 }
 
 // String returns the report as text.
@@ -128,7 +128,7 @@ func (r OutageReport) String() string {
 	fmt.Fprintf(&b, "warm-up: %v\n", r.Before)
 	fmt.Fprintf(&b, "outage, other partitions: %v\n", r.Healthy)
 	if r.LastMiss > 0 {
-		fmt.Fprintf(&b, "  the last late or failed call was due %v after the kill\n", r.LastMiss.Round(time.Millisecond))
+		fmt.Fprintf(&b, "  the last late or failed call was due %v after the start of the outage\n", r.LastMiss.Round(time.Millisecond))
 	}
 	if r.AfterOnset.Calls > 0 {
 		fmt.Fprintf(&b, "  after the first %v: %v\n", onset, r.AfterOnset)

@@ -35,7 +35,7 @@ var (
 	quiet      = flag.Bool("quiet", false, "print the summary only")
 	rest       = flag.Duration("rest", 5*time.Second, "without -outage: time with all nodes up before the next freeze, cut or kill")
 	faultEvery = flag.Duration("faults", time.Second, "without -outage: interval between network faults; negative disables them")
-	outage     = flag.String("outage", "", "what happens to one partition: offline or below-min-isr")
+	outage     = flag.String("outage", "", "what happens to one partition: offline, below-min-isr or raised-min-isr")
 	sickShare  = flag.Float64("sick-share", 0.2, "with -outage: fraction of the calls that write to the sick partition")
 	deadline   = flag.Duration("deadline", 2*time.Second, "with -outage: timeout of each call; 0 means none")
 	margin     = flag.Duration("margin", 20*time.Second, "with -outage: how long calls arrive before it, and after the recovery")
@@ -54,10 +54,10 @@ func main() {
 }
 
 func checkFlags() error {
-	outages := []torture.Sickness{"", torture.Offline, torture.BelowMinISR}
+	outages := []torture.Sickness{"", torture.Offline, torture.BelowMinISR, torture.RaisedMinISR}
 	switch {
 	case !slices.Contains(outages, torture.Sickness(*outage)):
-		return errors.New("-outage must be offline or below-min-isr")
+		return errors.New("-outage must be offline, below-min-isr or raised-min-isr")
 	case *rate <= 0:
 		return errors.New("-rate must be positive")
 	case *sickShare < 0, *sickShare >= 1:
