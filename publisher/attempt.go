@@ -53,7 +53,7 @@ func (a *attempt) run(pool *txnsession.Pool) {
 	defer a.avoided.removeAllOf(a)
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	go a.watch(ctx, cancel, door.Of(pool).Lending())
+	go a.watch(ctx, cancel, pool)
 
 	hasBegun := false
 	hasResult := false
@@ -177,11 +177,11 @@ func (a *attempt) endWriting(stepErr error) (hasStalled bool, err error) {
 	return a.hasStalled, a.recordErr
 }
 
-// watch handles a stall of the attempt, until ctx is done. lending is done once the pool has stopped.
+// watch handles a stall of the attempt, until ctx is done.
 //
 // A stalled group is interrupted, to free its calls for healthy partitions. For a lone call, another attempt would
 // only tie up another ID. So it continues for as long as its caller waits, and counts as a scout.
-func (a *attempt) watch(ctx context.Context, cancel context.CancelFunc, lending context.Context) {
+func (a *attempt) watch(ctx context.Context, cancel context.CancelFunc, pool *txnsession.Pool) {
 	hasJoinedScouts := false
 	for wait.Sleep(ctx, stallCheckInterval) {
 		if !a.isOverdue() {
@@ -191,7 +191,7 @@ func (a *attempt) watch(ctx context.Context, cancel context.CancelFunc, lending 
 		a.quarantine.report(overdue, reason)
 
 		isShared := len(a.group) > 1
-		isAbandoned := a.group[0].ctx.Err() != nil || lending.Err() != nil
+		isAbandoned := a.group[0].ctx.Err() != nil || door.Of(pool).Stopped() != nil
 		mustJoinScouts := len(overdue) > 0 && !a.isScout && !hasJoinedScouts
 		mayContinue := !isShared && !isAbandoned
 		if mayContinue && mustJoinScouts {

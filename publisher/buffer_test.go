@@ -65,7 +65,7 @@ func TestHeapOfBlockedCallersStaysWithinTheDocumentedLimit(t *testing.T) {
 		}
 		peak := 0
 		for pause := 100 * time.Millisecond; pause < 30*time.Second; pause *= 2 {
-			time.Sleep(pause)
+			time.Sleep(pause) // the bubble's clock
 			synctest.Wait()
 			peak = max(peak, liveHeap()-before)
 		}

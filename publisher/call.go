@@ -33,16 +33,22 @@ func newCall(ctx context.Context, records []*kgo.Record, preview *writer.Preview
 		if r == nil {
 			return nil, fmt.Errorf("records[%d] is nil", i)
 		}
-		own := &c.records[i]
-		*own = *r
-		own.Context = context.WithoutCancel(cmp.Or(r.Context, ctx)) // or one caller would cancel its whole group
-		bytes, err := preview.Check(own)
+		c.records[i] = withoutCancel(ctx, r)
+		bytes, err := preview.Check(&c.records[i])
 		if err != nil {
 			return nil, fmt.Errorf("records[%d]: %w", i, err)
 		}
 		c.bytes += bytes
 	}
 	return c, nil
+}
+
+// withoutCancel returns r with the values of its own context, or else of ctx. With their cancellation, one caller
+// could fail its whole group.
+func withoutCancel(ctx context.Context, r *kgo.Record) kgo.Record {
+	own := *r
+	own.Context = context.WithoutCancel(cmp.Or(r.Context, ctx))
+	return own
 }
 
 // copyInto waits for space in b, and copies the records. After a success, someone must call finish.

@@ -37,7 +37,7 @@ func TestLeaderOfManyPartitionsStallsOnlyTheFirstGroups(t *testing.T) {
 		for partition := int32(0); partition < widePartitions; partition += 3 {
 			healthy = append(healthy, start(k.Ctx(), pub, wideRecord(partition)))
 			waiting = append(waiting, start(k.Ctx(), pub, wideRecord(partition+1)))
-			time.Sleep(40 * time.Millisecond)
+			time.Sleep(40 * time.Millisecond) // the bubble's clock
 		}
 		afterTwoSeconds := healthy[50:]
 		require.Less(k, k.requireSuccess(afterTwoSeconds...), 100*time.Millisecond)
@@ -56,7 +56,7 @@ func TestPartitionsBelowMinISRDoNotPutTheirLeaderInQuarantine(t *testing.T) {
 				start(k.Ctx(), pub, wideRecord(partition))
 			}
 		})
-		time.Sleep(2 * time.Second)
+		time.Sleep(2 * time.Second) // the bubble's clock
 		require.Less(k, k.requireSuccess(start(k.Ctx(), pub, wideRecord(healthy))), 100*time.Millisecond)
 	})
 }
@@ -68,7 +68,7 @@ func TestCallFollowsItsPartitionAwayFromALeaderInQuarantine(t *testing.T) {
 		for partition := int32(0); partition < moves; partition += 3 {
 			start(k.Ctx(), pub, wideRecord(partition))
 		}
-		time.Sleep(3 * time.Second)
+		time.Sleep(3 * time.Second) // the bubble's clock
 		call := start(k.Within(10*time.Second), pub, wideRecord(moves))
 		require.NoError(k, k.cluster.MoveLeader("wide", moves, 1))
 		k.requireSuccess(call)

@@ -70,7 +70,7 @@ func (p *Publisher) Publish(ctx context.Context, records ...*kgo.Record) error {
 	if panicked, ok := errors.AsType[*panicError](err); ok {
 		p.log.Log(kgo.LogLevelError, "the partitioner or a hook has panicked; the panic continues in Publish",
 			"panic", panicked.value, "stack", string(panicked.stack))
-		panic(panicked.value)
+		panic(panicked.value) //nolint:forbidigo // it is the caller's own panic
 	}
 	if err == nil {
 		c.reportPositions(records)

@@ -130,7 +130,7 @@ func TestCallWaitsForATopicOrPartitionThatIsBeingCreated(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		pub := k.publisher()
 		call := start(k.Ctx(), pub, &kgo.Record{Topic: "new"}, record(partitions, "added"))
-		time.Sleep(500 * time.Millisecond)
+		time.Sleep(500 * time.Millisecond) // the bubble's clock
 		admin := kadm.NewClient(k.Kgo())
 		_, err := admin.CreatePartitions(k.Ctx(), 1, "t")
 		require.NoError(k, err)

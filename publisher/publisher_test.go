@@ -81,7 +81,7 @@ func TestTakeoverFencesNewAndWaitingCalls(t *testing.T) {
 		pub := k.publisher()
 		k.takeSickPartitionOffline()
 		calls, _ := k.startMany(pub, sick, 20)
-		time.Sleep(15 * time.Second)
+		time.Sleep(15 * time.Second) // the bubble's clock
 		k.nc = k.Client()
 		successor := k.publisher()
 		for _, call := range append(calls, start(k.Ctx(), pub, record(0, "late"))) {
@@ -99,9 +99,9 @@ func TestTakeoverFencesNewAndWaitingCalls(t *testing.T) {
 
 func TestIdlePublisherSendsNoMoreRequestsThanItsPool(t *testing.T) {
 	idleRequests := func(k *kit) int {
-		time.Sleep(time.Minute + time.Second)
+		time.Sleep(time.Minute + time.Second) // the bubble's clock
 		k.Net.Reset()
-		time.Sleep(time.Hour)
+		time.Sleep(time.Hour)                                                   // the bubble's clock
 		ofNetclient := k.Requests(kmsg.Metadata) + k.Requests(kmsg.ApiVersions) // their number varies between runs
 		return k.Requests(faultnet.Any) - ofNetclient
 	}

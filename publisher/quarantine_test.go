@@ -33,7 +33,7 @@ func TestStalledPartitionDelaysOnlyItsOwnCalls(t *testing.T) {
 		})
 		require.Less(k, k.requireSuccess(neighbor), time.Second)
 		for range 40 {
-			time.Sleep(time.Second)
+			time.Sleep(time.Second) // the bubble's clock
 			require.Less(k, k.requireSuccess(start(k.Ctx(), pub, &kgo.Record{Topic: "other"})), 100*time.Millisecond)
 		}
 
@@ -74,10 +74,10 @@ func TestSessionOfAStalledAttemptIsNotLentBeforeItsMarkersAreWritten(t *testing.
 		resume := k.cluster.StallMarkers()
 		err := pub.Publish(k.Within(time.Second), record(0, "beside"), record(sick, "a"))
 		requireNotCommitted(k, err, context.DeadlineExceeded)
-		time.Sleep(20 * time.Second)
+		time.Sleep(20 * time.Second) // the bubble's clock
 		require.Equal(k, 31, pub.Pool().Stats().Idle)
 		resume()
-		time.Sleep(5 * time.Second)
+		time.Sleep(5 * time.Second) // the bubble's clock
 		require.Equal(k, 32, pub.Pool().Stats().Idle)
 	})
 }
@@ -88,7 +88,7 @@ func TestScoutsFollowEachOtherAtGrowingIntervals(t *testing.T) {
 		restore := k.takeSickPartitionOffline()
 		var waiting []<-chan result
 		k.inOneGroup(pub, func() { waiting, _ = k.startMany(pub, sick, 50) })
-		time.Sleep(30 * time.Second)
+		time.Sleep(30 * time.Second) // the bubble's clock
 		require.Equal(k, 4, pub.Pool().Stats().Acquired, "0, 0.5, 2.5 and 10.5 s after the stall")
 		restore()
 		k.requireSuccess(waiting...)
@@ -107,7 +107,7 @@ func TestScoutsOfManyPartitionsLeaveSessionsToHealthyCalls(t *testing.T) {
 				start(k.Ctx(), pub, &kgo.Record{Topic: "wide", Partition: partition})
 			}
 		})
-		time.Sleep(5 * time.Second)
+		time.Sleep(5 * time.Second) // the bubble's clock
 		require.Equal(k, 24, pub.Pool().Stats().Acquired)
 		require.NoError(k, pub.Publish(k.Within(time.Second), record(0, "healthy")))
 	}, txntest.SeedTopics(offline, "wide"))
@@ -118,7 +118,7 @@ func TestCallsForADeletedTopicFailTogether(t *testing.T) {
 		pub := k.publisher()
 		k.takeSickPartitionOffline()
 		calls, _ := k.startMany(pub, sick, 200)
-		time.Sleep(time.Second)
+		time.Sleep(time.Second) // the bubble's clock
 		_, err := kadm.NewClient(k.Kgo()).DeleteTopic(k.Ctx(), "t")
 		require.NoError(k, err)
 		for _, call := range calls {
@@ -180,7 +180,7 @@ func TestLongStallOfSixPartitionsLeavesScoutsToOthers(t *testing.T) {
 				start(k.Ctx(), pub, &kgo.Record{Topic: "wide", Partition: partition})
 			}
 		}
-		time.Sleep(20 * time.Second)
+		time.Sleep(20 * time.Second) // the bubble's clock
 		restore := k.takeSickPartitionOffline()
 		require.ErrorContains(k, pub.Publish(k.Within(time.Second), record(sick, "a")), "has stalled")
 		restore()
@@ -258,7 +258,7 @@ func TestLoneCallsForManyStalledPartitionsCountAsScouts(t *testing.T) {
 			_, err := k.cluster.TakeOffline("wide", partition)
 			require.NoError(k, err)
 			start(k.Ctx(), pub, wideRecord(partition))
-			time.Sleep(time.Second)
+			time.Sleep(time.Second) // the bubble's clock
 		}
 		require.NoError(k, pub.Publish(k.Within(time.Second), record(0, "healthy")))
 	}, txntest.SeedTopics(offline, "wide"))

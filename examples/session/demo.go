@@ -218,7 +218,7 @@ func (d *demo) sayf(format string, args ...any) {
 }
 
 func numbers(orders []*shareconsumer.Record) string {
-	var values []string
+	values := make([]string, 0, len(orders))
 	for _, order := range orders {
 		values = append(values, string(order.Value))
 	}

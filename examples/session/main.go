@@ -83,7 +83,7 @@ func run(ctx context.Context, brokers string, out io.Writer) (err error) {
 	if err := d.worker.setUp(ctx, d.nc); err != nil {
 		return err
 	}
-	topics = append(topics, d.worker.claims)
+	defer func() { err = errors.Join(err, d.cluster.DeleteTopics(context.WithoutCancel(ctx), d.worker.claims)) }()
 
 	if err := d.showSharedSession(ctx); err != nil {
 		return err

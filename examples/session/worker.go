@@ -84,7 +84,7 @@ func (w *worker) run(ctx context.Context, nc *netclient.Client) error {
 // ship runs one transaction. The session owns it, and the consumer and the producer take part.
 func (w *worker) ship(ctx context.Context, session *txnsession.Session, consumer *shareconsumer.Consumer, out *producer.Producer, orders []*shareconsumer.Record) error {
 	// Do the work before Begin, so that slow work cannot time the transaction out.
-	var shipments []*kgo.Record
+	shipments := make([]*kgo.Record, 0, len(orders))
 	for _, order := range orders {
 		shipments = append(shipments, &kgo.Record{Topic: w.shipments, Value: fmt.Appendf(nil, "shipment %s", order.Value)})
 	}

@@ -99,7 +99,8 @@ func (c *comparison) buildEarlier(ctx context.Context, rows []row) error {
 			"-buildvcs=false", "-trimpath", "-tags="+tags, "-o", binary, "./workers/ktxn").CombinedOutput()
 	}
 	_, err := build("nogaps")
-	if c.lacksPublisher = err != nil; c.lacksPublisher {
+	c.lacksPublisher = err != nil
+	if c.lacksPublisher {
 		_, err = build("nogaps,nopublisher")
 	}
 	if c.lacksPublisher && slices.ContainsFunc(rows, row.needsPublisher) {

@@ -20,7 +20,7 @@ func ShortTable(rows []Row) string { return table(rows, 4) }
 
 // RateTable returns a Markdown table of ktxn's own rates, without peers.
 func RateTable(rows []Row) string {
-	var lines [][]string
+	lines := make([][]string, 0, len(rows))
 	for _, r := range withRatios(rows) {
 		rate := r.Rate(r.Sides[0])
 		lines = append(lines, []string{r.Title, Number(rate) + " a second"})

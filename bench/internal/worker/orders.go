@@ -35,7 +35,8 @@ func (w *worker) publish(ctx context.Context, job Job) (_ Sample, err error) {
 		if !ok {
 			return Sample{}, errors.New("this client cannot publish orders")
 		}
-		if w.writeOrder, err = publisher.OrderWriter(ctx); err != nil {
+		w.writeOrder, err = publisher.OrderWriter(ctx)
+		if err != nil {
 			return Sample{}, err
 		}
 		job.RampUp += connectTime

@@ -71,7 +71,7 @@ func (w *world) suffer(kind outage) {
 	w.awaitMidWave(w.rng)
 	length := pick(w.rng, 100*time.Millisecond, time.Second, 4*time.Second, 15*time.Second)
 	length += upTo(w.rng, length)
-	w.note("%s for %v", kind, length)
+	w.notef("%s for %v", kind, length)
 	inFlightSince := time.Now().Add(-w.plan.Latency)
 	end := w.begin(kind)
 	pause(length)
@@ -127,7 +127,7 @@ func (w *world) begin(kind outage) (end func()) {
 func (w *world) takeOffline() (restore func()) {
 	topic := pick(w.rng, topics...)
 	partition := w.rng.Int32N(partitions)
-	w.note("%s/%d is offline", topic, partition)
+	w.notef("%s/%d is offline", topic, partition)
 	restore, err := w.cluster.TakeOffline(topic, partition)
 	require.NoError(w, err)
 	w.eachNet((*faultnet.Net).DownAll)

@@ -60,7 +60,7 @@ func newWorld(t *testing.T, seed uint64, events tally) *world {
 	return w
 }
 
-func (w *world) note(format string, args ...any) {
+func (w *world) notef(format string, args ...any) {
 	w.Helper()
 	w.Log(time.Now().Format(clockLayout), fmt.Sprintf(format, args...))
 }
@@ -159,7 +159,7 @@ func (p *process) runCaller(rng *rand.Rand, caller string, firstWave int) {
 // handOver makes p meet the plan's fate in the middle of the current wave, and starts its successor.
 func (p *process) handOver(rng *rand.Rand, successor *process) {
 	p.awaitMidWave(rng)
-	p.note("the publisher is %s", p.plan.Fate)
+	p.notef("the publisher is %s", p.plan.Fate)
 	if p.plan.Fate != takenOver {
 		p.stop(rng)
 	}
@@ -168,7 +168,7 @@ func (p *process) handOver(rng *rand.Rand, successor *process) {
 		return
 	}
 	p.phase.Store(int32(replaced))
-	p.note("the successor is ready")
+	p.notef("the successor is ready")
 	successor.startCallers(rng, p.plan.FateWave)
 }
 
@@ -180,7 +180,7 @@ func (p *process) stop(rng *rand.Rand) {
 		ctx, cancel := context.WithTimeout(context.Background(), limit)
 		defer cancel()
 		err := p.pub.Close(ctx)
-		p.note("Close within %v: %v", limit, err)
+		p.notef("Close within %v: %v", limit, err)
 	}
 	if p.plan.Fate == killed {
 		p.net.Close()
