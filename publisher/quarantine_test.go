@@ -136,7 +136,8 @@ func TestSlowClusterCausesNoAbortAndNoWarning(t *testing.T) {
 		pub, err := publisher.New(k.Client(kgo.WithLogger(&k.log), kgo.WithHooks(&attempts)), prefix)
 		require.NoError(k, err)
 		defer pub.Close(context.Background())
-		require.NoError(k, pub.Initialize(k.Ctx()))
+		// This can take minutes: the lookups of the pool's IDs queue up, exceed their time limit, and are repeated.
+		require.NoError(k, pub.Initialize(k.Within(time.Hour)))
 		var callers errgroup.Group
 		for caller := range 50 {
 			callers.Go(func() (err error) {
