@@ -26,7 +26,7 @@ func (c *queueingClient) OrderWriter(context.Context) (worker.OrderWriter, error
 			return nil
 		}
 		c.busy <- struct{}{}
-		time.Sleep(300 * time.Millisecond)
+		time.Sleep(300 * time.Millisecond) // the bubble's clock
 		<-c.busy
 		c.committed.Add(1)
 		return nil
