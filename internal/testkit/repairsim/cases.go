@@ -166,7 +166,9 @@ func (s *story) blindJoin() (request, bool) {
 	if s.isGroup() && checkAt.Sub(end.at) > lastCheck {
 		checkAt = end.at.Add(lastCheck)
 	}
-	isBlind := !s.hadSign(checkAt) && (s.isGroup() || joined.at.Sub(s.Lost.At) < firstCheck)
+	// After an operator's abort, the session believes A open until its own EndTxn, and starts no background check.
+	checkableFor := min(joined.at.Sub(s.Lost.At), joined.at.Sub(end.at))
+	isBlind := !s.hadSign(checkAt) && (s.isGroup() || checkableFor < firstCheck)
 	isMerged := !s.IsOpen() || s.wasReported("verdict unknown") // B may have lost its marker too
 	return joined, isTimely && isJoined && joined.proc == s.write.proc && isBlind && isMerged
 }
