@@ -284,11 +284,7 @@ func TestTransactionIsReopenedOnlyForAnAbortIfItsCommitCouldBeIncomplete(t *test
 func TestOnlyAForgottenTransactionIsLoggedAndOnlyOnceAMinute(t *testing.T) {
 	onTV2(t, func(t *testing.T, k *kit) {
 		rec := k.record()
-		warnings := func() int {
-			rec.mu.Lock()
-			defer rec.mu.Unlock()
-			return strings.Count(strings.Join(rec.warned, "\n"), "has forgotten a transaction")
-		}
+		warnings := func() int { return rec.log.Count("has forgotten a transaction") }
 		s := k.withFailedAdd()
 		k.leaveUnresolved(s, faultnet.CutBefore)
 		require.Zero(t, warnings())

@@ -239,8 +239,8 @@ func TestClusterWithoutHeartbeats(t *testing.T) {
 					require.NoError(t, s.Commit(k.Ctx()))
 				}
 				require.NoError(t, s.Initialize(k.Ctx()))
-				require.Len(t, rec.warned, 1)
-				require.Contains(t, rec.warned[0], "KIP-1309")
+				require.Len(t, rec.log.Messages(), 1)
+				require.Contains(t, rec.log.Messages()[0], "KIP-1309")
 
 				inits := k.Requests(kmsg.InitProducerID)
 				s = k.session("id", txnsession.RequireHeartbeat())

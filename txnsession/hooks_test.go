@@ -9,17 +9,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
 // recorder collects hook calls and warnings.
 type recorder struct {
+	log testkit.Log
+
 	mu      sync.Mutex
 	changes []txnsession.StateChange
 	ends    []txnsession.Verdict
 	misses  []miss
-	warned  []string
 }
 
 // miss is a call of HookHeartbeatMiss.
@@ -34,7 +36,7 @@ type miss struct {
 func (k *kit) record() *recorder {
 	k.Helper()
 	r := new(recorder)
-	k.nc = k.client(netclient.WithHooks(r), kgo.WithLogger(r))
+	k.nc = k.client(netclient.WithHooks(r), kgo.WithLogger(&r.log))
 	return r
 }
 
@@ -56,14 +58,6 @@ func (r *recorder) OnHeartbeatMiss(id string, n int, left time.Duration, err err
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.misses = append(r.misses, miss{id, n, left, err})
-}
-
-func (*recorder) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (r *recorder) Log(_ kgo.LogLevel, msg string, _ ...any) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	r.warned = append(r.warned, msg)
 }
 
 func TestHooksFollowTheStates(t *testing.T) {

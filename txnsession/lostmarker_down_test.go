@@ -17,7 +17,7 @@ func eachDowntime(t *testing.T, version int16, test func(o *outage, down func())
 	t.Helper()
 	for d := 2 * time.Second; d < 30*time.Second; d += 3 * time.Second {
 		t.Run(d.String(), func(t *testing.T) {
-			inOutage(t, documented, version, func(o *outage) {
+			inOutage(t, outageSetup{user: documented, txnVersion: version}, func(o *outage) {
 				test(o, func() {
 					if err := o.cluster.KillNode(0); err != nil {
 						o.Error(err)
@@ -45,11 +45,11 @@ func TestTakeoverLearnsItsAbortDespiteAnOutage(t *testing.T) {
 		old := o.producer()
 		o.begin(old, "first", 10)
 		kill(old)
-		restore := o.topicOffline("out")
+		restore := o.takeTopicOffline("out")
 		p := o.producerOf(o.process(netclient.WithHooks(beforeInitRetry(sync.OnceFunc(down)))), "g/id")
 		restore()
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, false)
+		o.requireOwnOutcomes(p, firstAborts)
 	})
 }
 
@@ -60,16 +60,16 @@ func TestFailedAdditionKeepsLostCommitsDespiteAnOutage(t *testing.T) {
 		p := o.connected()
 		o.begin(p, "first", 10)
 		require.NoError(o, p.ProduceSync(o.ctx(), &kgo.Record{Topic: "out", Partition: 1, Value: []byte("other")}).FirstErr())
-		restore := o.offline()
+		restore := o.takeOffline()
 		restoreOther, err := o.cluster.TakeOffline("out", 1)
 		require.NoError(o, err)
-		o.end(p, true)
+		o.commit(p)
 		restore()
 		restoreOther()
 		require.NoError(o, p.Begin(o.ctx()))
 		down()
 		require.Error(o, p.ProduceSync(o.ctx(), &kgo.Record{Topic: "out"}, &kgo.Record{Topic: "out", Partition: 1}).FirstErr())
-		o.end(p, false)
+		o.abort(p)
 		o.pass(time.Minute)
 		o.requireSettled(10, "first", "other")
 	})

@@ -2,8 +2,6 @@ package txnsession_test
 
 import (
 	"context"
-	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -13,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -26,14 +25,14 @@ func (o *outage) produce(p *producer.Producer, partition int32, value string) er
 
 // timeOutUnnoticed lets the open transaction lose the markers of its timeout.
 func (o *outage) timeOutUnnoticed() {
-	restore := o.offline()
+	restore := o.takeOffline()
 	o.cluster.Advance(time.Hour)
 	restore()
 }
 
 func TestLateWriteDoesNotHideALostAbort(t *testing.T) {
 	t.Parallel()
-	abort := func(o *outage, p *producer.Producer) { o.end(p, false) }
+	abort := func(o *outage, p *producer.Producer) { o.abort(p) }
 	failLocally := func(o *outage, p *producer.Producer) error {
 		return o.produce(p, 0, strings.Repeat("too large", 1<<20))
 	}
@@ -60,7 +59,7 @@ func TestLateWriteDoesNotHideALostAbort(t *testing.T) {
 				}
 				c.end(o, p)
 				o.begin(p, "second", 20)
-				o.requireOwnOutcomes(p, false)
+				o.requireOwnOutcomes(p, firstAborts)
 			})
 		})
 	}
@@ -68,7 +67,7 @@ func TestLateWriteDoesNotHideALostAbort(t *testing.T) {
 
 func TestTakeoverOnTheSameClientRepairsATransactionThatHasTimedOut(t *testing.T) {
 	for _, user := range []string{superuser, documented} {
-		inOutage(t, user, 2, func(o *outage) {
+		inOutage(t, outageSetup{user: user, txnVersion: 2}, func(o *outage) {
 			session, err := txnsession.New(o.process(), "g/id", txnsession.TransactionTimeout(10*time.Minute))
 			require.NoError(o, err)
 			defer session.Close(o.ctx())
@@ -83,7 +82,7 @@ func TestTakeoverOnTheSameClientRepairsATransactionThatHasTimedOut(t *testing.T)
 			require.True(o, o.pending(), "the markers are lost")
 			p := o.producerOf(old.TransactionSession().Client(), "g/id")
 			o.begin(p, "second", 20)
-			o.requireOwnOutcomes(p, false)
+			o.requireOwnOutcomes(p, firstAborts)
 		})
 	}
 }
@@ -93,14 +92,14 @@ func TestLateWriteOfAReplacedSessionDoesNotHideItsLostAbort(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		old := o.producer()
 		o.begin(old, "first", 10)
-		restore := o.offline()
+		restore := o.takeOffline()
 		p := o.producerOf(old.TransactionSession().Client(), "g/id")
 		restore()
 		require.NoError(o, o.produce(old, 0, "late"))
 		o.pass(time.Minute)
-		o.requireFirst(false)
+		o.requireFirst(firstAborts)
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, false)
+		o.requireOwnOutcomes(p, firstAborts)
 	})
 }
 
@@ -117,24 +116,24 @@ func TestTransactionThatCloseLeftOpenIsWatchedUntilItTimesOut(t *testing.T) {
 		o.pass(40 * time.Second)
 		o.timeOutUnnoticed()
 		o.pass(time.Minute)
-		o.requireFirst(false)
+		o.requireFirst(firstAborts)
 	}, superuser)
 }
 
 // Before TV2, the leader would take the write for one of the committed transaction.
 func TestTransactionThatHasTimedOutDoesNotJoinALostCommit(t *testing.T) {
-	inOutage(t, reader, 0, func(o *outage) {
+	inOutage(t, outageSetup{user: reader, txnVersion: 0}, func(o *outage) {
 		p := o.producer()
-		restore := o.lose(p, true)
+		restore := o.loseMarkersAndStayOffline(p, firstCommits)
 		time.AfterFunc(time.Second, func() {
 			o.cluster.Advance(time.Hour)
 			restore()
 		})
 		require.NoError(o, p.Begin(o.ctx()))
 		require.ErrorIs(o, o.produce(p, 0, "second"), txnsession.ErrLostMarker)
-		o.end(p, false)
+		o.abort(p)
 		o.pass(time.Minute)
-		o.requireFirst(true)
+		o.requireFirst(firstCommits)
 	})
 }
 
@@ -155,19 +154,19 @@ func TestLostAbortOfAnUnacknowledgedWriteIsRepaired(t *testing.T) {
 				o.seedOffsetsTopic()
 				p := o.producer()
 				o.begin(p, "first", 10)
-				o.end(p, true)
+				o.commit(p)
 				require.NoError(o, p.Begin(o.ctx()))
 				cut := o.cluster.Inject(txntest.Fault{Key: int16(key), Node: txntest.AnyNode, Action: txntest.CutAfter, Delay: 2 * time.Second})
 				ctx, cancel := context.WithTimeout(o.ctx(), time.Second)
 				defer cancel()
 				require.Error(o, write(ctx, p))
 				require.Equal(o, 1, cut.Hits())
-				restore := o.offline()
-				o.end(p, false)
+				restore := o.takeOffline()
+				o.abort(p)
 				restore()
 				require.True(o, o.pending())
 				o.pass(time.Minute)
-				o.requireFirst(true)
+				o.requireFirst(firstCommits)
 			})
 		})
 	}
@@ -181,41 +180,30 @@ func TestLostCommitIsRepairedAfterTheNextOffsetsHaveFailed(t *testing.T) {
 		p := o.producer()
 		o.begin(p, "first", 10)
 		restore := o.cluster.TakeGroupOffline("g")
-		o.end(p, true)
+		o.commit(p)
 		require.NoError(o, p.Begin(o.ctx()))
 		ctx, cancel := context.WithTimeout(o.ctx(), time.Second)
 		defer cancel()
 		require.Error(o, p.SendOffsets(ctx, map[string]map[int32]kgo.EpochOffset{"in": {0: {Epoch: -1, Offset: 20}}}, txnsession.Unfenced("g")))
-		o.end(p, false)
+		o.abort(p)
 		restore()
 		o.pass(time.Minute)
-		o.requireFirst(true)
+		o.requireFirst(firstCommits)
 	})
-}
-
-// verdicts is a logger that collects the verdicts of markers that cannot be repaired.
-type verdicts chan string
-
-func (verdicts) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (v verdicts) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
-	if strings.Contains(msg, "cannot be repaired now") {
-		v <- fmt.Sprint(keyvals[slices.Index(keyvals, "verdict")+1])
-	}
 }
 
 // An operator who followed the first transaction's verdict would commit the offsets of the second.
 func TestWarningBeforeTV2HasNoVerdictIfOffsetsMayBeThoseOfTheNextTransaction(t *testing.T) {
 	t.Parallel()
-	inOutage(t, superuser, 0, func(o *outage) {
+	inOutage(t, outageSetup{user: superuser, txnVersion: 0}, func(o *outage) {
 		o.seedOffsetsTopic()
-		logged := make(verdicts, 10)
-		p := o.producerOf(o.process(kgo.WithLogger(logged)), "g/id")
+		log := new(testkit.Log)
+		p := o.producerOf(o.process(kgo.WithLogger(log)), "g/id")
 		o.begin(p, "first", 10)
-		o.end(p, true)
+		o.commit(p)
 		other := o.producerOf(o.process(), "g/other") // so that the group's offsets do not show the first commit
 		o.begin(other, "other", 15)
-		o.end(other, true)
+		o.commit(other)
 
 		require.NoError(o, p.Begin(o.ctx()))
 		held := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.TxnOffsetCommit), Node: txntest.AnyNode, Action: txntest.Delay})
@@ -231,15 +219,16 @@ func TestWarningBeforeTV2HasNoVerdictIfOffsetsMayBeThoseOfTheNextTransaction(t *
 		restore()
 		require.ErrorIs(o, <-sent, txnsession.ErrLostMarker)
 
-		o.end(p, false)
+		o.abort(p)
 		loading := o.cluster.Inject(txntest.Fault{ // so that no later check corrects what the retry's has found
 			Key: int16(kmsg.DescribeTransactions), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.CoordinatorLoadInProgress.Code, Times: -1,
 		})
 		o.pass(time.Minute)
 		require.Positive(o, loading.Hits())
 		require.True(o, o.pending())
-		require.Len(o, logged, 1)
-		require.Equal(o, "unknown", <-logged)
+		warnings := log.Entries("cannot be repaired now")
+		require.Len(o, warnings, 1)
+		require.Equal(o, "unknown", warnings[0].Fields["verdict"])
 	})
 }
 
@@ -247,7 +236,7 @@ func TestLostMarkerOfACommitWithoutAResponseIsRepairedAfterClose(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		old := o.producer()
 		o.begin(old, "first", 10)
-		restore := o.offline()
+		restore := o.takeOffline()
 		held := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.Delay})
 		ctx, cancel := context.WithTimeout(o.ctx(), time.Second)
 		defer cancel()
@@ -258,8 +247,8 @@ func TestLostMarkerOfACommitWithoutAResponseIsRepairedAfterClose(t *testing.T) {
 
 		p := o.producerOf(old.TransactionSession().Client(), "g/id")
 		o.pass(time.Minute)
-		o.requireFirst(true)
+		o.requireFirst(firstCommits)
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, true)
+		o.requireOwnOutcomes(p, firstCommits)
 	})
 }

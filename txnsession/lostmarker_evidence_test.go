@@ -43,10 +43,10 @@ func TestLostMarkerOfARecentTransactionIsFound(t *testing.T) {
 		p, edited := o.misinformedProducer(kmsg.OffsetForLeaderEpoch, func(resp kmsg.Response) {
 			resp.(*kmsg.OffsetForLeaderEpochResponse).Topics[0].Partitions[0].EndOffset = 0
 		})
-		o.lose(p, true)()
+		o.loseMarkers(p, firstCommits)
 		o.pass(time.Minute)
 		require.Positive(o, edited.Hits())
-		o.requireFirst(true)
+		o.requireFirst(firstCommits)
 	})
 }
 
@@ -56,10 +56,10 @@ func TestLostMarkerIsFoundAfterItsFirstRecordIsDeleted(t *testing.T) {
 		p, edited := o.misinformedProducer(kmsg.ListOffsets, func(resp kmsg.Response) {
 			resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].Offset = 1
 		})
-		o.lose(p, true)()
+		o.loseMarkers(p, firstCommits)
 		o.pass(time.Minute)
 		require.Positive(o, edited.Hits())
-		o.requireFirst(true)
+		o.requireFirst(firstCommits)
 	}, reader)
 }
 
@@ -78,7 +78,7 @@ func (o *outage) writeRaw(s *txnsession.Session, sequence int32, value string) (
 }
 
 func TestLateWriteIsNotTakenForTheFirstOfAParticipant(t *testing.T) {
-	inOutage(t, reader, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: reader, txnVersion: 2}, func(o *outage) {
 		p := o.producer()
 		s := p.TransactionSession()
 		require.NoError(o, s.Begin(o.ctx()))
@@ -91,9 +91,9 @@ func TestLateWriteIsNotTakenForTheFirstOfAParticipant(t *testing.T) {
 		txn.Advance("out", [16]byte{}, 0, 1)
 		txn.Wrote("out", 0, offset)
 		require.Error(o, s.Commit(o.ctx()))
-		o.end(p, false)
+		o.abort(p)
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, false)
+		o.requireOwnOutcomes(p, firstAborts)
 	})
 }
 
@@ -103,7 +103,7 @@ func TestLostCommitOfWritesThatTheSessionDoesNotSeeIsRepaired(t *testing.T) {
 		require.NoError(o, s.Begin(o.ctx()))
 		require.NoError(o, s.AddPartitions(o.ctx(), map[string][]int32{"out": {0}}))
 		o.writeRaw(s, 0, "first")
-		restore := o.topicOffline("out")
+		restore := o.takeTopicOffline("out")
 		require.NoError(o, s.Commit(o.ctx()))
 		restore()
 		o.disconnect()
@@ -113,9 +113,9 @@ func TestLostCommitOfWritesThatTheSessionDoesNotSeeIsRepaired(t *testing.T) {
 }
 
 func TestSuccessorChecksEachPartitionThatItAdds(t *testing.T) {
-	inOutage(t, reader, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: reader, txnVersion: 2}, func(o *outage) {
 		old := o.producer()
-		o.lose(old, true)()
+		o.loseMarkers(old, firstCommits)
 		kill(old)
 		s := o.producer().TransactionSession()
 		require.NoError(o, s.Begin(o.ctx()))
@@ -127,16 +127,16 @@ func TestSuccessorChecksEachPartitionThatItAdds(t *testing.T) {
 // The outage passes unnoticed. The next write arrives, and only its lost response causes a check.
 func TestLostAbortIsFoundBehindTheNextTransactionsWrite(t *testing.T) {
 	for _, user := range []string{superuser, reader, documented} {
-		inOutage(t, user, 2, func(o *outage) {
+		inOutage(t, outageSetup{user: user, txnVersion: 2}, func(o *outage) {
 			p := o.producer()
 			o.begin(p, "first", 10)
-			restore := o.topicOffline("out")
-			o.end(p, false)
+			restore := o.takeTopicOffline("out")
+			o.abort(p)
 			restore()
 			cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Action: txntest.CutAfter})
 			o.begin(p, "second", 20)
 			require.Equal(o, 1, cut.Hits())
-			o.requireOwnOutcomes(p, false)
+			o.requireOwnOutcomes(p, firstAborts)
 		})
 	}
 }
@@ -152,8 +152,8 @@ func TestSuccessorFindsPendingOffsetsThatItDoesNotSend(t *testing.T) {
 		restore()
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, o.sendOffset(p, neighbor, 20))
-		o.end(p, true)
-		o.requireFirst(false)
+		o.commit(p)
+		o.requireFirst(firstAborts)
 	}, superuser)
 }
 
@@ -162,22 +162,22 @@ func (o *outage) handOverAndBack() *producer.Producer {
 	o.Helper()
 	first := o.producer()
 	o.begin(first, "first", 10)
-	o.end(first, true)
+	o.commit(first)
 	other := o.producer()
 	require.NoError(o, other.Begin(o.ctx()))
 	require.NoError(o, o.produce(other, 0, "aborted"))
-	restore := o.topicOffline("out")
-	o.end(other, false)
+	restore := o.takeTopicOffline("out")
+	o.abort(other)
 	kill(other)
 	restore()
 	return o.producerOf(first.TransactionSession().Client(), "g/id")
 }
 
 func TestOwnMarkerDoesNotStandForThatOfALaterOwner(t *testing.T) {
-	inOutage(t, reader, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: reader, txnVersion: 2}, func(o *outage) {
 		p := o.handOverAndBack()
 		o.begin(p, "second", 20)
-		o.end(p, true)
+		o.commit(p)
 		o.requireSettled(20, "first", "second")
 	})
 }
@@ -194,10 +194,10 @@ func TestOwnCommitIsNotRepeatedOverTheAbortOfALaterOwner(t *testing.T) {
 
 // No request fails but the one that the fenced leader rejects, which a failover causes too.
 func TestPartitionWithoutALeaderCountsAsAnOutage(t *testing.T) {
-	inOutage(t, documented, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 		o.longTransaction("out") // so that the loss is only possible
 		p := o.producer()
-		restore := o.lose(p, false)
+		restore := o.loseMarkersAndStayOffline(p, firstAborts)
 		restoreOther, err := o.cluster.TakeOffline("out", 1)
 		require.NoError(o, err)
 		time.AfterFunc(time.Second, func() { restore(); restoreOther() })
@@ -208,7 +208,7 @@ func TestPartitionWithoutALeaderCountsAsAnOutage(t *testing.T) {
 }
 
 func TestMarkerThatWaitsForAReplicaIsWatched(t *testing.T) {
-	inOutage(t, documented, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 		p, _ := o.misinformedProducer(kmsg.Metadata, func(resp kmsg.Response) {
 			for _, rt := range resp.(*kmsg.MetadataResponse).Topics {
 				for i := range rt.Partitions { // they come in any order
@@ -219,9 +219,9 @@ func TestMarkerThatWaitsForAReplicaIsWatched(t *testing.T) {
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, o.produce(p, 0, "first"))
 		resume := o.cluster.StallMarkers()
-		o.end(p, true)
+		o.commit(p)
 		o.pass(time.Minute)
-		restore := o.topicOffline("out")
+		restore := o.takeTopicOffline("out")
 		resume()
 		restore()
 		o.pass(time.Minute)
@@ -238,7 +238,7 @@ func TestMarkerThatIsLostLateIsRepairedAfterADisruption(t *testing.T) {
 		resume := o.cluster.StallMarkers()
 		o.end(p, commit)
 		o.pass(2 * time.Minute)
-		restore := o.offline()
+		restore := o.takeOffline()
 		resume()
 		restore()
 		o.disconnect()
@@ -251,7 +251,7 @@ func TestIdleSessionNoticesABriefOutageOfItsGroupsCoordinator(t *testing.T) {
 	t.Parallel()
 	for node := range int32(5) {
 		t.Run(fmt.Sprint("node ", node), func(t *testing.T) {
-			inOutageOf(t, 5, documented, 2, func(o *outage) {
+			inOutage(t, outageSetup{user: documented, txnVersion: 2, brokers: 5}, func(o *outage) {
 				o.seedOffsetsTopic()
 				for partition := range int32(50) {
 					require.NoError(o, o.cluster.MoveLeader("__consumer_offsets", partition, node))
@@ -261,7 +261,7 @@ func TestIdleSessionNoticesABriefOutageOfItsGroupsCoordinator(t *testing.T) {
 				require.NoError(o, p.Begin(o.ctx()))
 				require.NoError(o, o.sendOffset(p, "g", 10))
 				restore := o.cluster.TakeGroupOffline("g")
-				o.end(p, true)
+				o.commit(p)
 				require.NoError(o, o.cluster.RestartNode(node))
 				restore()
 				o.pass(time.Minute)
@@ -273,17 +273,17 @@ func TestIdleSessionNoticesABriefOutageOfItsGroupsCoordinator(t *testing.T) {
 
 // Before TV2, the marker of the next transaction looks like that of a timeout.
 func TestOutcomeBeforeTV2IgnoresAMarkerThatFollowsAnOutage(t *testing.T) {
-	inOutage(t, reader, 0, func(o *outage) {
+	inOutage(t, outageSetup{user: reader, txnVersion: 0}, func(o *outage) {
 		old := o.producerOf(o.process(netclient.RepairLostMarkers(false)), "g/id")
 		o.begin(old, "first", 10)
 		prepared, err := old.TransactionSession().Prepare(o.ctx())
 		require.NoError(o, err)
-		restore := o.topicOffline("out")
-		o.end(old, true)
+		restore := o.takeTopicOffline("out")
+		o.commit(old)
 		restore()
 		require.NoError(o, old.Begin(o.ctx()))
 		require.NoError(o, old.TransactionSession().AddPartitions(o.ctx(), map[string][]int32{"out": {0}}))
-		o.end(old, false)
+		o.abort(old)
 		o.producer() // the coordinator forgets the transaction
 
 		resumed, err := txnsession.ResumePrepared(o.process(), prepared)
@@ -299,38 +299,38 @@ func TestOutcomeBeforeTV2IgnoresAMarkerThatFollowsAnOutage(t *testing.T) {
 func TestRepeatedMarkerThatIsLostTooIsRepeatedAgain(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		p := o.producer()
-		o.lose(p, true)()
+		o.loseMarkers(p, firstCommits)
 		door.Of(p.TransactionSession().Client()).NoteOutage()
 		resume := o.cluster.StallMarkers()
 		require.NoError(o, p.Begin(o.ctx()))
-		o.end(p, false)
-		restore := o.offline()
+		o.abort(p)
+		restore := o.takeOffline()
 		resume()
 		restore()
 		require.True(o, o.pending())
 		o.pass(time.Minute)
-		o.requireFirst(true)
+		o.requireFirst(firstCommits)
 	}, documented)
 }
 
 func TestSuccessorDoesNotUseASurveyFromBeforeTheOutage(t *testing.T) {
-	inOutage(t, reader, 2, func(o *outage) {
-		o.topicOffline("out")() // so that the first successor has to survey the partition
+	inOutage(t, outageSetup{user: reader, txnVersion: 2}, func(o *outage) {
+		o.takeTopicOfflineAndBack("out") // so that the first successor has to survey the partition
 		nc, old := o.process(), o.producer()
 		o.producerOf(o.process(), "g/other")
 		other := o.producerOf(nc, "g/other")
 		require.NoError(o, other.Begin(o.ctx()))
 		require.NoError(o, o.produce(other, 0, "aborted"))
-		o.end(other, false)
+		o.abort(other)
 
 		o.begin(old, "first", 10)
-		restore := o.topicOffline("out")
-		o.end(old, true)
+		restore := o.takeTopicOffline("out")
+		o.commit(old)
 		restore()
 		kill(old)
 		p := o.producerOf(nc, "g/id")
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, true)
+		o.requireOwnOutcomes(p, firstCommits)
 	})
 }
 
@@ -341,7 +341,7 @@ func TestTakeoverOnTheSameClientKeepsAPossiblyLostCommit(t *testing.T) {
 	for name, next := range map[string]func(*outage, *producer.Producer){
 		"open transaction": func(*outage, *producer.Producer) {},
 		"abort, and a transaction that has sent nothing": func(o *outage, p *producer.Producer) {
-			o.end(p, false)
+			o.abort(p)
 			require.NoError(o, p.Begin(o.ctx()))
 			if o.tv2 {
 				require.NoError(o, p.TransactionSession().AddPartitions(o.ctx(), map[string][]int32{"out": {1}}))
@@ -357,9 +357,9 @@ func TestTakeoverOnTheSameClientKeepsAPossiblyLostCommit(t *testing.T) {
 					require.NoError(o, p.Begin(o.ctx()))
 					require.NoError(o, o.produce(p, 0, p.TransactionSession().TransactionalID()))
 				}
-				restore := o.topicOffline("out")
-				o.end(other, true)
-				o.end(old, true)
+				restore := o.takeTopicOffline("out")
+				o.commit(other)
+				o.commit(old)
 				o.disconnect()
 				require.NoError(o, old.Begin(o.ctx()))
 				require.NoError(o, o.produce(old, 1, "aborted"))
@@ -369,7 +369,7 @@ func TestTakeoverOnTheSameClientKeepsAPossiblyLostCommit(t *testing.T) {
 				require.NoError(o, p.Begin(o.ctx()))
 				time.AfterFunc(time.Second, restore)
 				require.ErrorIs(o, o.produce(p, 0, "second"), txnsession.ErrLostMarker)
-				o.end(p, false)
+				o.abort(p)
 				o.pass(time.Minute)
 				o.requireSettled(-1, "g/other", "g/id")
 			}, documented)
@@ -378,17 +378,17 @@ func TestTakeoverOnTheSameClientKeepsAPossiblyLostCommit(t *testing.T) {
 }
 
 func TestPredecessorOfAnEarlierProducerIDDoesNotPreventARepair(t *testing.T) {
-	inOutage(t, documented, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 		require.NoError(o, o.cluster.SetEpoch("g/id", 32760))
 		old := o.producer()
 		o.begin(old, "zero", 5)
-		o.end(old, true)
+		o.commit(old)
 		p := o.producer()
 		for p.TransactionSession().ProducerID() == old.TransactionSession().ProducerID() {
 			o.begin(p, "aborted", 6)
-			o.end(p, false)
+			o.abort(p)
 		}
-		o.lose(p, false)()
+		o.loseMarkers(p, firstAborts)
 		o.pass(time.Minute)
 		o.requireSettled(5, "zero")
 	})
@@ -403,7 +403,7 @@ func TestWriteWaitsForAMarkerThatIsNotWrittenYet(t *testing.T) {
 		o.end(p, commit)
 		door.Of(p.TransactionSession().Client()).NoteDisruption()
 		time.AfterFunc(3*time.Second, func() {
-			restore := o.offline()
+			restore := o.takeOffline()
 			resume()
 			restore()
 		})
@@ -420,15 +420,15 @@ func TestSuccessorDoesNotAbortACommitThatWasInProgressAtTheTakeover(t *testing.T
 		require.NoError(o, old.Begin(o.ctx()))
 		require.NoError(o, o.produce(old, 0, "first"))
 		resume := o.cluster.StallMarkers()
-		o.end(old, true)
+		o.commit(old)
 		kill(old)
-		restore := o.topicOffline("out")
+		restore := o.takeTopicOffline("out")
 		time.AfterFunc(time.Second, resume)
 		time.AfterFunc(20*time.Second, restore)
 
 		p := o.producer()
 		o.begin(p, "second", 20)
-		o.end(p, false)
+		o.abort(p)
 		o.requireSettled(-1, "first")
 	})
 }

@@ -90,7 +90,7 @@ func TestRetriedOffsetsAreNotTakenForALostMarker(t *testing.T) {
 		p := o.producer()
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, o.sendOffset(p, "g", 5)) // txntest shows no pending offsets of a group that has none committed
-		o.end(p, true)
+		o.commit(p)
 		o.begin(p, "first", 10)
 		o.end(p, commit)
 		cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.TxnOffsetCommit), Node: txntest.AnyNode, Action: txntest.CutAfter})
@@ -112,13 +112,13 @@ func TestFailoverAfterAReassignmentFailsNoTransaction(t *testing.T) {
 		"handover":                   {after: 1},
 	} {
 		t.Run(name, func(t *testing.T) {
-			inOutageOf(t, 2, documented, 2, func(o *outage) {
+			inOutage(t, outageSetup{user: documented, txnVersion: 2, brokers: 2}, func(o *outage) {
 				o.bumpLeaderEpoch("out", 1)
 				o.longTransaction("out")
 				p := o.connected()
 				o.bumpLeaderEpoch("out", c.before)
 				o.begin(p, "first", 10)
-				o.end(p, true)
+				o.commit(p)
 				o.bumpLeaderEpoch("out", c.after)
 				require.NoError(o, p.Begin(o.ctx()))
 				require.NoError(o, o.cluster.MoveLeader("out", 0, 1))
@@ -126,7 +126,7 @@ func TestFailoverAfterAReassignmentFailsNoTransaction(t *testing.T) {
 					o.disconnect()
 				}
 				require.NoError(o, o.work(p, "second", 20))
-				o.end(p, true)
+				o.commit(p)
 				require.Zero(o, o.repairs.Load())
 			})
 		})
@@ -137,7 +137,7 @@ func TestFailoverAfterAReassignmentFailsNoTransaction(t *testing.T) {
 func TestRestartDoesNotAddAPartitionThatLacksReplicas(t *testing.T) {
 	for name, opts := range map[string][]txnsession.Opt{"producer": nil, "loop": {txnsession.ForLoop()}} {
 		t.Run(name, func(t *testing.T) {
-			inOutageOf(t, 2, documented, 2, func(o *outage) {
+			inOutage(t, outageSetup{user: documented, txnVersion: 2, brokers: 2}, func(o *outage) {
 				admin := kadm.NewClient(o.admin)
 				_, err := admin.CreateTopic(o.ctx(), 2, 2, map[string]*string{"min.insync.replicas": new("2")}, "out2")
 				require.NoError(o, err)
@@ -158,7 +158,7 @@ func TestRestartDoesNotAddAPartitionThatLacksReplicas(t *testing.T) {
 					for range 3 {
 						require.NoError(o, p.Begin(o.ctx()))
 						p.Produce(o.ctx(), &kgo.Record{Topic: "out2", Partition: 1}, nil)
-						o.end(p, true)
+						o.commit(p)
 						o.pass(15 * time.Second)
 					}
 					require.NoError(o, p.Close(o.ctx()))
@@ -173,7 +173,7 @@ func TestRestartedIDsShareOneListingOfProducers(t *testing.T) {
 	const ids = 40
 	for name, listings := range map[string]int{"no old transaction": 0, "an old transaction": 3} {
 		t.Run(name, func(t *testing.T) {
-			inOutage(t, reader, 2, func(o *outage) {
+			inOutage(t, outageSetup{user: reader, txnVersion: 2}, func(o *outage) {
 				run := func(concurrent int) {
 					nc := o.process()
 					var running sync.WaitGroup
@@ -209,7 +209,7 @@ func TestIgnoredCheckDoesNotBlockWritesForever(t *testing.T) {
 	for _, key := range []kmsg.Key{kmsg.DescribeTransactions, kmsg.ListOffsets, kmsg.OffsetForLeaderEpoch, kmsg.DescribeProducers, kmsg.OffsetFetch} {
 		for name, action := range map[string]txntest.Action{"silent": txntest.Delay, "closed": txntest.CutBefore} {
 			t.Run(key.Name()+"/"+name, func(t *testing.T) {
-				inOutage(t, reader, 0, func(o *outage) {
+				inOutage(t, outageSetup{user: reader, txnVersion: 0}, func(o *outage) {
 					kill(o.connected())
 					o.longTransaction("out")
 					o.bumpLeaderEpoch("out", 2)
@@ -219,7 +219,7 @@ func TestIgnoredCheckDoesNotBlockWritesForever(t *testing.T) {
 					for range 5 {
 						require.NoError(o, p.Begin(o.ctx()))
 						require.NoError(o, o.work(p, "value", 10))
-						o.end(p, true)
+						o.commit(p)
 					}
 					require.Positive(o, ignored.Hits())
 					require.Less(o, time.Since(began), 30*time.Second) // the bubble's clock
@@ -230,20 +230,20 @@ func TestIgnoredCheckDoesNotBlockWritesForever(t *testing.T) {
 }
 
 func TestCheckOutlastsADeadBroker(t *testing.T) {
-	inOutage(t, documented, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 		p, err := producer.NewTransactional(o.process(), "g/id", kgo.RecordPartitioner(kgo.ManualPartitioner()),
 			producer.SessionOpts(txnsession.TransactionTimeout(10*time.Minute)))
 		require.NoError(o, err)
 		defer p.Close(context.Background())
 		require.NoError(o, p.Initialize(o.ctx()))
-		o.lose(p, true)()
+		o.loseMarkers(p, firstCommits)
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, o.cluster.KillNode(0))
 		time.AfterFunc(3*time.Minute, func() { _ = o.cluster.RestartNode(0) }) // the write would time out otherwise
 		require.ErrorIs(o, o.write(p, "out"), txnsession.ErrLostMarker)
-		o.end(p, false)
+		o.abort(p)
 		o.pass(time.Minute)
-		o.requireFirst(true)
+		o.requireFirst(firstCommits)
 	})
 }
 
@@ -264,7 +264,7 @@ func TestTakeoverFromAnOlderClientKeepsItsOutcome(t *testing.T) {
 	} {
 		for _, user := range []string{superuser, reader, documented} {
 			t.Run(name+"/"+user, func(t *testing.T) {
-				inOutage(t, user, 2, func(o *outage) {
+				inOutage(t, outageSetup{user: user, txnVersion: 2}, func(o *outage) {
 					var cl *kgo.Client
 					start := func() {
 						var err error
@@ -282,7 +282,7 @@ func TestTakeoverFromAnOlderClientKeepsItsOutcome(t *testing.T) {
 						require.NoError(o, cl.EndTransaction(o.ctx(), kgo.TryAbort))
 					}
 					write("out")
-					restore := o.topicOffline("out")
+					restore := o.takeTopicOffline("out")
 					require.NoError(o, cl.EndTransaction(o.ctx(), c.lost))
 					if o.pass(10 * time.Millisecond); c.next != "immediate" {
 						o.pass(time.Second)
@@ -305,7 +305,7 @@ func TestTakeoverFromAnOlderClientKeepsItsOutcome(t *testing.T) {
 					} else if err := o.write(p, "out"); c.problem != "" {
 						require.ErrorContains(o, err, c.problem)
 					}
-					o.end(p, false)
+					o.abort(p)
 					o.pass(time.Minute)
 					if user == documented || c.problem != "" {
 						require.True(o, o.pending())

@@ -56,7 +56,7 @@ func TestFailedTakeoverDoesNotEndTheOwnersTransaction(t *testing.T) {
 		owner := o.producer()
 		o.begin(owner, "first", 10)
 		resume := o.cluster.StallMarkers()
-		o.end(owner, true)
+		o.commit(owner)
 
 		denied := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.InitProducerID), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.ConcurrentTransactions.Code, Times: -1})
 		rival, err := txnsession.New(o.process(), "g/id")
@@ -72,9 +72,9 @@ func TestFailedTakeoverDoesNotEndTheOwnersTransaction(t *testing.T) {
 
 		o.begin(owner, "second", 20)
 		o.pass(15 * time.Second)
-		o.end(owner, false)
+		o.abort(owner)
 		o.pass(time.Second)
-		o.requireFirst(true)
+		o.requireFirst(firstCommits)
 	}, superuser)
 }
 
@@ -86,9 +86,9 @@ func TestBeginRepairsInManyTopics(t *testing.T) {
 		require.NoError(o, o.write(p, topics...))
 		var restores []func()
 		for _, topic := range topics {
-			restores = append(restores, o.topicOffline(topic))
+			restores = append(restores, o.takeTopicOffline(topic))
 		}
-		o.end(p, false)
+		o.abort(p)
 		o.pass(time.Second)
 		for _, restore := range restores {
 			restore()
@@ -101,7 +101,7 @@ func TestBeginRepairsInManyTopics(t *testing.T) {
 			if err = o.write(p, topics...); err == nil {
 				break
 			}
-			o.end(p, false)
+			o.abort(p)
 		}
 		require.NoError(o, err)
 	}, documented)
@@ -115,7 +115,7 @@ func TestLongTransactionsOfOthersDoNotDelayEveryBegin(t *testing.T) {
 		kill(old)
 		o.longTransaction(topics...)
 		for _, topic := range topics {
-			o.topicOffline(topic)() // so that the leader epoch rules nothing out
+			o.takeTopicOfflineAndBack(topic) // so that the leader epoch rules nothing out
 		}
 
 		p, began := o.producer(), time.Now()
@@ -133,7 +133,7 @@ func TestLongTransactionOfAnotherDoesNotFailASuccessor(t *testing.T) {
 		old := o.producer()
 		o.begin(old, "first", 10)
 		kill(old)
-		o.topicOffline("out")() // so that the leader epoch rules nothing out
+		o.takeTopicOfflineAndBack("out") // so that the leader epoch rules nothing out
 
 		p := o.producer()
 		require.NoError(o, p.Begin(o.ctx()))
@@ -160,16 +160,16 @@ func TestHealthyClusterGetsFewChecks(t *testing.T) {
 			sent = o.checks()
 		}
 		o.begin(p, "first", 10)
-		o.end(p, true)
+		o.commit(p)
 		sent = o.checks()
 		o.pass(time.Minute)
 		requireAtMost(2, "an idle session")
 		o.begin(p, "slow", 20)
 		o.pass(30 * time.Second)
-		o.end(p, false)
+		o.abort(p)
 		requireAtMost(0, "a transaction after a pause")
 		o.begin(p, "second", 20)
-		o.end(p, true)
+		o.commit(p)
 		requireAtMost(map[bool]int{true: 1}[o.tv2], "a transaction after a slow abort, which polls for its markers under TV2")
 
 		kill(p)

@@ -32,6 +32,13 @@ const (
 	documented = "documented" // has only the ACLs in docs/security.md
 )
 
+// Most tests run two transactions. The first writes "first" and offset 10, and loses its markers. The second
+// writes "second" and offset 20. These constants say how the first one ends.
+const (
+	firstCommits = true
+	firstAborts  = false
+)
+
 // outage is a cluster that loses markers. Transactions write to partition 0 of "out", and commit
 // offsets of "in" for group "g".
 type outage struct {
@@ -51,17 +58,20 @@ func eachOutage(t *testing.T, test func(*outage), users ...string) {
 	}
 	for _, user := range users {
 		for _, version := range []int16{2, 0} {
-			t.Run(fmt.Sprintf("%s/TV%d", user, version), func(t *testing.T) { inOutage(t, user, version, test) })
+			t.Run(fmt.Sprintf("%s/TV%d", user, version), func(t *testing.T) { inOutage(t, outageSetup{user: user, txnVersion: version}, test) })
 		}
 	}
 }
 
-func inOutage(t *testing.T, user string, version int16, test func(*outage)) {
-	t.Helper()
-	inOutageOf(t, 1, user, version, test)
+// outageSetup describes the cluster of an outage, and who connects to it.
+type outageSetup struct {
+	user       string // superuser, reader or documented
+	txnVersion int16  // the cluster's transaction.version
+	brokers    int    // 0 means one
 }
 
-func inOutageOf(t *testing.T, brokers int, user string, version int16, test func(*outage)) {
+// inOutage runs a test in a bubble with a new cluster, which is healthy until the test takes a part offline.
+func inOutage(t *testing.T, setup outageSetup, test func(*outage)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		allow := func(kind kmsg.ACLResourceType, prefix string, op kmsg.ACLOperation) kfake.ACL {
@@ -75,8 +85,8 @@ func inOutageOf(t *testing.T, brokers int, user string, version int16, test func
 			allow(kmsg.ACLResourceTypeTopic, "claims", kmsg.ACLOperationRead),
 			allow(kmsg.ACLResourceTypeTopic, "claims", kmsg.ACLOperationWrite),
 		}
-		o := &outage{T: t, user: user, tv2: version == 2}
-		o.cluster = txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(brokers), txntest.TransactionVersion(version),
+		o := &outage{T: t, user: setup.user, tv2: setup.txnVersion == 2}
+		o.cluster = txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(max(1, setup.brokers)), txntest.TransactionVersion(setup.txnVersion),
 			txntest.SeedTopics(2, "out"), txntest.SeedTopics(1, "in"), txntest.Superuser("PLAIN", superuser, "p"),
 			txntest.KfakeOpts(kfake.EnableACLs(), kfake.User("PLAIN", documented, "p", acls...),
 				kfake.User("PLAIN", reader, "p", append(slices.Clip(acls), allow(kmsg.ACLResourceTypeTopic, "out", kmsg.ACLOperationRead))...)))
@@ -150,34 +160,64 @@ func (o *outage) begin(p *producer.Producer, value string, offset int64) {
 	o.Fatal("Begin does not repair the marker")
 }
 
+func (o *outage) commit(p *producer.Producer) {
+	o.Helper()
+	require.NoError(o, p.Commit(o.ctx()))
+}
+
+func (o *outage) abort(p *producer.Producer) {
+	o.Helper()
+	require.NoError(o, p.Abort(o.ctx()))
+}
+
 func (o *outage) end(p *producer.Producer, commit bool) {
 	o.Helper()
 	if commit {
-		require.NoError(o, p.Commit(o.ctx()))
+		o.commit(p)
 	} else {
-		require.NoError(o, p.Abort(o.ctx()))
+		o.abort(p)
 	}
 }
 
-// offline takes the output partition and the group offline.
-func (o *outage) offline() (restore func()) {
+// takeOffline takes the output partition and the group offline. A transaction that ends meanwhile loses its markers.
+func (o *outage) takeOffline() (restore func()) {
 	o.Helper()
-	partition, group := o.topicOffline("out"), o.cluster.TakeGroupOffline("g")
-	return func() { partition(); group() }
+	restoreTopic := o.takeTopicOffline("out")
+	restoreGroup := o.cluster.TakeGroupOffline("g")
+	return func() {
+		restoreTopic()
+		restoreGroup()
+	}
 }
 
-func (o *outage) topicOffline(topic string) (restore func()) {
+// takeTopicOffline leaves partition 0 of a topic without a leader.
+func (o *outage) takeTopicOffline(topic string) (restore func()) {
 	o.Helper()
 	restore, err := o.cluster.TakeOffline(topic, 0)
 	require.NoError(o, err)
 	return restore
 }
 
-// lose runs a transaction that writes "first" and offset 10, and loses both markers.
-func (o *outage) lose(p *producer.Producer, commit bool) (restore func()) {
+// takeTopicOfflineAndBack gives partition 0 of a topic a leader epoch that shows a past outage.
+func (o *outage) takeTopicOfflineAndBack(topic string) {
+	o.Helper()
+	restore := o.takeTopicOffline(topic)
+	restore()
+}
+
+// loseMarkers runs a transaction that writes "first" and offset 10, and loses both markers. The partition and the
+// group are online again when it returns.
+func (o *outage) loseMarkers(p *producer.Producer, commit bool) {
+	o.Helper()
+	restore := o.loseMarkersAndStayOffline(p, commit)
+	restore()
+}
+
+// loseMarkersAndStayOffline is loseMarkers, except that the outage lasts until the test calls restore.
+func (o *outage) loseMarkersAndStayOffline(p *producer.Producer, commit bool) (restore func()) {
 	o.Helper()
 	o.begin(p, "first", 10)
-	restore = o.offline()
+	restore = o.takeOffline()
 	o.end(p, commit)
 	return restore
 }
@@ -230,7 +270,7 @@ func (o *outage) requireSettled(offset int64, values ...string) {
 	require.Equal(o, offset, got)
 }
 
-// requireFirst is requireSettled if only the transaction of lose can have been committed.
+// requireFirst is requireSettled if only the transaction of loseMarkers can have been committed.
 func (o *outage) requireFirst(committed bool) {
 	o.Helper()
 	if committed {

@@ -59,14 +59,14 @@ func TestLoopRepairsTheLostCommitOfADeadMember(t *testing.T) {
 	for _, user := range []string{superuser, documented} {
 		for _, kind := range []string{"consumer", "share"} {
 			t.Run(user+"/"+kind, func(t *testing.T) {
-				inOutage(t, user, 2, func(o *outage) {
+				inOutage(t, outageSetup{user: user, txnVersion: 2}, func(o *outage) {
 					in := txnloop.ConsumerGroup("g", []string{"in"})
 					if kind == "share" {
 						in = o.shareGroup()
 					}
 					o.input("first")
 					dead, restores := o.process(), make(chan func(), 1)
-					stop := o.loop(dead, in, func() { restores <- o.offline() })
+					stop := o.loop(dead, in, func() { restores <- o.takeOffline() })
 					restore := <-restores
 					o.pass(time.Second)
 					stop()
@@ -88,11 +88,11 @@ func TestLoopRepairsTheLostCommitOfADeadMember(t *testing.T) {
 // A member that cannot see whether an ID has an open transaction takes it over, which erases its last outcome.
 func TestLoopRemembersTheCommitThatItsTakeoverHasErased(t *testing.T) {
 	t.Parallel()
-	inOutage(t, superuser, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: superuser, txnVersion: 2}, func(o *outage) {
 		in := txnloop.ConsumerGroup("g", []string{"in"})
 		o.input("first")
 		dead, restores := o.process(), make(chan func(), 1)
-		stop := o.loop(dead, in, func() { restores <- o.topicOffline("out") })
+		stop := o.loop(dead, in, func() { restores <- o.takeTopicOffline("out") })
 		restore := <-restores
 		o.pass(time.Second)
 		dead.Close()
@@ -118,7 +118,7 @@ func TestLoopRemembersTheCommitThatItsTakeoverHasErased(t *testing.T) {
 func TestClaimWithALostMarkerTakesTheCoordinatorsOutcome(t *testing.T) {
 	for name, commit := range map[string]bool{"commit": true, "abort": false} {
 		t.Run(name, func(t *testing.T) {
-			inOutage(t, documented, 2, func(o *outage) {
+			inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 				in := o.shareGroup()
 				o.input("first")
 				nc := o.process()
@@ -132,7 +132,7 @@ func TestClaimWithALostMarkerTakesTheCoordinatorsOutcome(t *testing.T) {
 				require.NoError(o, c.AcknowledgeTransactionally(o.ctx(), p.TransactionSession(), shareconsumer.Accept(batch.Records...)...))
 				var restore func()
 				_, err = p.TransactionSession().Enlist(&part{flush: func(context.Context) error {
-					restore = o.topicOffline("claims")
+					restore = o.takeTopicOffline("claims")
 					if commit {
 						return nil
 					}
@@ -141,7 +141,7 @@ func TestClaimWithALostMarkerTakesTheCoordinatorsOutcome(t *testing.T) {
 				require.NoError(o, err)
 				noAcks := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.ShareAcknowledge), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
 				if p.Commit(o.ctx()) != nil {
-					o.end(p, false)
+					o.abort(p)
 				}
 				kill(p)
 				_ = c.Close(o.ctx())
@@ -160,7 +160,7 @@ func TestClaimWithALostMarkerTakesTheCoordinatorsOutcome(t *testing.T) {
 }
 
 func TestLookupOfAClaimsMarkerDoesNotDelayOtherClaims(t *testing.T) {
-	inOutage(t, documented, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 		in := o.shareGroup()
 		o.input("held")
 		claimed, release := make(chan struct{}), make(chan struct{})

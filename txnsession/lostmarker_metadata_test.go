@@ -21,18 +21,18 @@ func TestLostCommitThatChangesOnlyMetadataIsRepaired(t *testing.T) {
 				map[coordinator.Partition]string{{Topic: "in"}: metadata}, txnsession.Unfenced("g"))
 		}
 		o.begin(p, "first", 10)
-		o.end(p, true)
+		o.commit(p)
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, send("committed"))
 		restore := o.cluster.TakeGroupOffline("g")
-		o.end(p, true)
+		o.commit(p)
 		restore()
 		require.NoError(o, p.Begin(o.ctx()))
 		door.Of(p.TransactionSession().Client()).NoteOutage()
 		if err := send("aborted"); err != nil {
 			require.ErrorIs(o, err, txnsession.ErrLostMarker)
 		}
-		o.end(p, false)
+		o.abort(p)
 		o.pass(time.Minute)
 		offsets, err := kadm.NewClient(o.admin).FetchOffsets(o.ctx(), "g")
 		require.NoError(o, err)

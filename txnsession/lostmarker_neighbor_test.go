@@ -47,7 +47,7 @@ func TestRestartedLoopSuspectsLostMarkersAtMostOnce(t *testing.T) {
 				topics, in := o.topics(6), txnloop.ConsumerGroup("g", []string{"in"})
 				outage := func() {
 					for _, topic := range topics {
-						o.topicOffline(topic)()
+						o.takeTopicOfflineAndBack(topic)
 					}
 				}
 				outage()
@@ -83,10 +83,10 @@ func (o *outage) runMember(in txnloop.Source, value string) {
 }
 
 func TestDeadMembersAreRepairedOnce(t *testing.T) {
-	inOutage(t, documented, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 		in := o.shareGroup()
 		o.longTransaction("out")
-		o.topicOffline("out")() // so that the leader epoch rules nothing out
+		o.takeTopicOfflineAndBack("out") // so that the leader epoch rules nothing out
 		o.runMember(in, "first")
 		o.runMember(in, "second")
 		perMember := o.repairs.Swap(0)
@@ -94,7 +94,7 @@ func TestDeadMembersAreRepairedOnce(t *testing.T) {
 		o.runMember(in, "third")
 		require.Equal(o, perMember, o.repairs.Swap(0), "only the second member's IDs")
 
-		o.topicOffline("out")() // may have dropped the markers of those repairs
+		o.takeTopicOfflineAndBack("out") // may have dropped the markers of those repairs
 		o.runMember(in, "fourth")
 		require.Equal(o, 3*perMember, o.repairs.Load())
 	})
@@ -102,14 +102,14 @@ func TestDeadMembersAreRepairedOnce(t *testing.T) {
 
 // Before TV2 a commit does not bump the epoch, so one at the next epoch is a new owner's.
 func TestRepairDoesNotFenceTheNextOwner(t *testing.T) {
-	inOutage(t, documented, 0, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 0}, func(o *outage) {
 		old, err := producer.NewTransactional(o.process(), "g/id", kgo.RecordPartitioner(kgo.ManualPartitioner()),
 			producer.SessionOpts(txnsession.ForLoop()))
 		require.NoError(o, err)
 		require.NoError(o, old.Initialize(o.ctx()))
 		o.begin(old, "first", 10)
-		restore := o.topicOffline("out")
-		o.end(old, true)
+		restore := o.takeTopicOffline("out")
+		o.commit(old)
 		require.NoError(o, old.Close(o.ctx()))
 		restore()
 
@@ -117,20 +117,20 @@ func TestRepairDoesNotFenceTheNextOwner(t *testing.T) {
 		for range 2 {
 			require.NoError(o, next.Begin(o.ctx()))
 			require.NoError(o, o.write(next, elsewhere...))
-			o.end(next, true)
+			o.commit(next)
 			o.pass(time.Minute)
 		}
 	})
 }
 
 func TestMarkerCheckDoesNotWaitForAnotherPartitionsLeader(t *testing.T) {
-	inOutageOf(t, 2, reader, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: reader, txnVersion: 2, brokers: 2}, func(o *outage) {
 		for node := range int32(2) {
 			require.NoError(o, o.cluster.MoveLeader("out", node, node))
 		}
 		old := o.producer()
 		o.begin(old, "first", 10)
-		o.end(old, true)
+		o.commit(old)
 		kill(old)
 		o.cluster.Inject(txntest.Fault{Key: int16(kmsg.DescribeProducers), Node: 1, Action: txntest.Delay, Times: -1})
 
@@ -185,7 +185,7 @@ func TestTopicsThatAFailedTransactionDidNotReachAreRepairedToo(t *testing.T) {
 				o.pass(10 * time.Second)
 				o.longTransaction(topics...)
 				for _, topic := range topics {
-					o.topicOffline(topic)()
+					o.takeTopicOfflineAndBack(topic)
 				}
 				require.Equal(o, 1, o.failuresOfFanOut(ids, topics))
 			}, documented)

@@ -18,7 +18,7 @@ import (
 func (o *outage) interruptRepair(fault txntest.Action) (p *producer.Producer, heal func()) {
 	o.Helper()
 	p = o.producer()
-	o.lose(p, false)()
+	o.loseMarkers(p, firstAborts)
 	cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: fault, Times: -1})
 	o.pass(25 * time.Second)
 	require.Positive(o, cut.Hits())
@@ -40,18 +40,18 @@ func (o *outage) abortWithSameTag() {
 }
 
 func TestTimeoutOfARepairIsNoTakeover(t *testing.T) {
-	inOutage(t, documented, 0, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 0}, func(o *outage) {
 		p, heal := o.interruptRepair(txntest.CutBefore)
 		o.pass(2 * time.Minute)
 		heal()
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, false)
+		o.requireOwnOutcomes(p, firstAborts)
 	})
 }
 
 // The repair's EndTxn is applied, so the takeover bumps the epoch only once, as a timeout would.
 func TestSuccessorsAbortIsNoTimeoutOfARepair(t *testing.T) {
-	inOutage(t, documented, 0, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 0}, func(o *outage) {
 		old, heal := o.interruptRepair(txntest.CutAfter)
 		heal()
 		o.abortWithSameTag()
@@ -63,9 +63,9 @@ func TestSuccessorsAbortIsNoTimeoutOfARepair(t *testing.T) {
 
 // The successor's transaction starts so soon after the repair that only the repair's end tells them apart.
 func TestFinishedRepairExplainsNoAbort(t *testing.T) {
-	inOutage(t, documented, 0, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 0}, func(o *outage) {
 		old := o.producer()
-		o.lose(old, false)()
+		o.loseMarkers(old, firstAborts)
 		for o.repairs.Load() == 0 {
 			o.pass(100 * time.Millisecond)
 		}

@@ -59,7 +59,7 @@ func TestRepairRunsWhereTheReleaseOrTheOptionSaysSo(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			inRelease(t, c.release, func(o *outage) {
-				restore := o.lose(o.producerOf(o.processWith(c.opts...), "g/id"), true)
+				restore := o.loseMarkersAndStayOffline(o.producerOf(o.processWith(c.opts...), "g/id"), firstCommits)
 				o.pass(15 * time.Second)
 				restore()
 				o.pass(time.Minute)
@@ -76,7 +76,7 @@ func TestUnaffectedClusterGetsNoCheck(t *testing.T) {
 			p := o.producerOf(o.processWith(), "g/id")
 			for range 2 {
 				o.begin(p, "value", 10)
-				o.end(p, true)
+				o.commit(p)
 				for node := range int32(3) {
 					require.NoError(o, o.cluster.MoveLeader("out", 0, node))
 				}
@@ -138,8 +138,8 @@ func TestWriteDuringAnUpgradeWaitsForTheCoordinatorsRelease(t *testing.T) {
 		})
 		p := o.producerOf(o.processWith(kgo.Dialer(network.Dial)), "g/id")
 		o.begin(p, "first", 10)
-		restore := o.topicOffline("out")
-		o.end(p, true)
+		restore := o.takeTopicOffline("out")
+		o.commit(p)
 		require.NoError(o, p.Begin(o.ctx()))
 		o.pass(time.Second)
 		require.Positive(o, older.Hits())
@@ -151,7 +151,7 @@ func TestWriteDuringAnUpgradeWaitsForTheCoordinatorsRelease(t *testing.T) {
 		restore()
 		network.UpAll()
 		require.NoError(o, p.Flush(o.ctx()))
-		o.end(p, false)
+		o.abort(p)
 		o.pass(time.Minute)
 		o.requireSettled(10, "first")
 	})

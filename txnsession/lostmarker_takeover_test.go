@@ -21,7 +21,7 @@ func TestOwnTakeoverDoesNotHideALostCommitWhoseOffsetsTheGroupHas(t *testing.T) 
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, o.sendOffset(p, "g", 10))
 		restore := o.cluster.TakeGroupOffline("g")
-		o.end(p, true)
+		o.commit(p)
 		restore()
 		var same kadm.Offsets
 		same.Add(kadm.Offset{Topic: "in", At: 10, LeaderEpoch: -1})

@@ -38,7 +38,7 @@ func TestIdleSessionRepairsLostMarkers(t *testing.T) {
 	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
-		restore := o.lose(p, commit)
+		restore := o.loseMarkersAndStayOffline(p, commit)
 		o.pass(2 * time.Minute)
 		restore()
 		require.True(o, o.pending())
@@ -62,7 +62,7 @@ func TestBeginRepairsLostMarkersAfterADisruption(t *testing.T) {
 	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
-		o.lose(p, commit)()
+		o.loseMarkers(p, commit)
 		o.disconnect()
 		o.producerOf(p.TransactionSession().Client(), "g/other") // notices it
 		require.NoError(o, p.Begin(o.ctx()))
@@ -77,11 +77,12 @@ func TestRetriedWriteWaitsForTheRepair(t *testing.T) {
 	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
-		time.AfterFunc(3*time.Second, o.lose(p, commit))
+		restore := o.loseMarkersAndStayOffline(p, commit)
+		time.AfterFunc(3*time.Second, restore)
 		o.begin(p, "second", 20)
 		if commit && !o.tv2 && o.user != superuser {
 			// The partition was added before the failure, so only this commit can supply the marker.
-			o.end(p, true)
+			o.commit(p)
 			o.requireSettled(20, "first", "second")
 			return
 		}
@@ -91,18 +92,19 @@ func TestRetriedWriteWaitsForTheRepair(t *testing.T) {
 }
 
 func TestRetriedOffsetsWaitForTheRepair(t *testing.T) {
-	inOutage(t, documented, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 		p := o.producer()
 		o.begin(p, "first", 10)
-		time.AfterFunc(3*time.Second, o.cluster.TakeGroupOffline("g"))
-		o.end(p, true)
+		restore := o.cluster.TakeGroupOffline("g")
+		time.AfterFunc(3*time.Second, restore)
+		o.commit(p)
 		require.NoError(o, p.Begin(o.ctx()))
 		err := p.SendOffsets(o.ctx(), map[string]map[int32]kgo.EpochOffset{"in": {0: {Offset: 20}}}, txnsession.Unfenced("g"))
 		require.ErrorIs(o, err, txnsession.ErrLostMarker)
 		require.True(o, txnsession.IsAbortable(err))
-		o.end(p, false)
+		o.abort(p)
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, true)
+		o.requireOwnOutcomes(p, firstCommits)
 	})
 }
 
@@ -110,13 +112,13 @@ func TestLostMarkerOfATimeoutIsRepaired(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		p := o.producer()
 		o.begin(p, "first", 10)
-		restore := o.offline()
+		restore := o.takeOffline()
 		o.cluster.Advance(time.Hour)
 		require.True(o, txnsession.IsNotCommitted(p.Commit(o.ctx())))
-		o.end(p, false)
+		o.abort(p)
 		time.AfterFunc(3*time.Second, restore)
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, false)
+		o.requireOwnOutcomes(p, firstAborts)
 	})
 }
 
@@ -124,7 +126,7 @@ func TestTransactionsElsewhereDoNotHideALostMarker(t *testing.T) {
 	t.Parallel()
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
-		restore := o.lose(p, commit)
+		restore := o.loseMarkersAndStayOffline(p, commit)
 		o.pass(time.Minute)
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, p.ProduceSync(o.ctx(), &kgo.Record{Topic: "out", Partition: 1, Value: []byte("elsewhere")}).FirstErr())
@@ -143,12 +145,12 @@ func TestFailoverNeedsNoRepair(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		p := o.producer()
 		o.begin(p, "first", 10)
-		o.end(p, true)
+		o.commit(p)
 		require.NoError(o, o.cluster.MoveLeader("out", 0, 0))
 		o.disconnect()
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, o.work(p, "second", 20))
-		o.requireOwnOutcomes(p, true)
+		o.requireOwnOutcomes(p, firstCommits)
 		o.pass(time.Minute)
 		require.Zero(o, o.repairs.Load())
 	})
@@ -158,7 +160,7 @@ func TestFailoverNeedsNoRepair(t *testing.T) {
 func TestInterruptedRepairIsFinishedFirst(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		p := o.producer()
-		o.lose(p, true)()
+		o.loseMarkers(p, firstCommits)
 		cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
 		o.pass(25 * time.Second)
 		require.Positive(o, cut.Hits())
@@ -170,7 +172,7 @@ func TestInterruptedRepairIsFinishedFirst(t *testing.T) {
 		cut.Remove()
 		require.NoError(o, p.Initialize(o.ctx()))
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, true)
+		o.requireOwnOutcomes(p, firstCommits)
 	}, documented)
 }
 
@@ -179,7 +181,7 @@ func TestSuccessorRepairsWithThePredecessorsOutcome(t *testing.T) {
 	eachOutcome(t, func(o *outage, commit bool) {
 		old := o.producer()
 		o.begin(old, "first", 10)
-		restore := o.topicOffline("out")
+		restore := o.takeTopicOffline("out")
 		o.end(old, commit)
 		kill(old)
 		restore()
@@ -200,13 +202,13 @@ func TestSuccessorRepairsTheAbortOfItsTakeover(t *testing.T) {
 		old := o.producer()
 		o.begin(old, "first", 10)
 		kill(old)
-		restore := o.topicOffline("out")
+		restore := o.takeTopicOffline("out")
 		p := o.producer()
 		restore()
 		o.pass(time.Minute)
-		o.requireFirst(false)
+		o.requireFirst(firstAborts)
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, false)
+		o.requireOwnOutcomes(p, firstAborts)
 	})
 }
 
@@ -215,11 +217,11 @@ func TestSuccessorDoesNotGuess(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		old := o.producer()
 		o.begin(old, "first", 10)
-		restore := o.topicOffline("out")
-		o.end(old, true)
+		restore := o.takeTopicOffline("out")
+		o.commit(old)
 		require.NoError(o, old.Begin(o.ctx()))
 		require.NoError(o, old.ProduceSync(o.ctx(), &kgo.Record{Topic: "out", Partition: 1}).FirstErr())
-		o.end(old, false)
+		o.abort(old)
 		kill(old)
 		restore()
 
@@ -228,12 +230,12 @@ func TestSuccessorDoesNotGuess(t *testing.T) {
 		err := o.work(p, "second", 20)
 		if o.user == documented { // it cannot tell whose transaction is open
 			require.NoError(o, err)
-			o.end(p, true)
+			o.commit(p)
 			o.requireSettled(20, "first", "second")
 		} else {
 			require.ErrorIs(o, err, txnsession.ErrLostMarker)
 			require.ErrorContains(o, err, `partition 0 of topic "out", and its outcome is unknown`)
-			o.end(p, false)
+			o.abort(p)
 			o.pass(time.Minute)
 			require.True(o, o.pending())
 		}
@@ -261,7 +263,7 @@ func TestWriterRepairsWhatACommitterHasLost(t *testing.T) {
 
 		p := o.producerOf(nc, "g/id")
 		o.begin(p, "second", 20)
-		o.requireOwnOutcomes(p, true)
+		o.requireOwnOutcomes(p, firstCommits)
 	}, documented)
 }
 
@@ -271,8 +273,8 @@ func TestOutcomeIgnoresALaterEpochsMarker(t *testing.T) {
 		o.begin(old, "first", 10)
 		prepared, err := old.TransactionSession().Prepare(o.ctx())
 		require.NoError(o, err)
-		restore := o.topicOffline("out")
-		o.end(old, true)
+		restore := o.takeTopicOffline("out")
+		o.commit(old)
 		kill(old)
 		restore()
 
@@ -299,8 +301,8 @@ func TestOutcomeIgnoresALaterEpochsMarker(t *testing.T) {
 func TestOutcomeAcceptsALaterEpochsMarkerIfNoneCanBeLost(t *testing.T) {
 	for leaderChanges, want := range []txnsession.Verdict{txnsession.Committed, txnsession.Committed, txnsession.Unknown} {
 		t.Run(fmt.Sprint("leaderChanges=", leaderChanges), func(t *testing.T) {
-			inOutage(t, reader, 2, func(o *outage) {
-				o.topicOffline("out")() // before the transaction
+			inOutage(t, outageSetup{user: reader, txnVersion: 2}, func(o *outage) {
+				o.takeTopicOfflineAndBack("out") // before the transaction
 				old := o.producer()
 				o.begin(old, "first", 10)
 				prepared, err := old.TransactionSession().Prepare(o.ctx())

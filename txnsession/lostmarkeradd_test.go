@@ -16,7 +16,7 @@ func (o *outage) connected() *producer.Producer {
 	o.Helper()
 	p := o.producer()
 	o.begin(p, "earlier", 5)
-	o.end(p, false)
+	o.abort(p)
 	return p
 }
 
@@ -28,7 +28,7 @@ func TestRestartBetweenTransactionsDoesNotHideALostMarker(t *testing.T) {
 		t.Run(pause.String(), func(t *testing.T) {
 			eachOutcome(t, func(o *outage, commit bool) {
 				p := o.connected()
-				o.lose(p, commit)()
+				o.loseMarkers(p, commit)
 				o.disconnect()
 				o.pass(pause)
 				o.begin(p, "second", 20)
@@ -52,14 +52,14 @@ func TestAbortAfterARestartKeepsALostCommit(t *testing.T) {
 	} {
 		for _, user := range []string{superuser, reader, documented} {
 			t.Run(name+"/"+user, func(t *testing.T) {
-				inOutage(t, user, 0, func(o *outage) {
+				inOutage(t, outageSetup{user: user, txnVersion: 0}, func(o *outage) {
 					p := o.connected()
 					o.begin(p, "first", 10)
 					require.NoError(o, p.ProduceSync(o.ctx(), &kgo.Record{Topic: "out", Partition: 1, Value: []byte("other")}).FirstErr())
-					restore := o.offline()
+					restore := o.takeOffline()
 					restoreOther, err := o.cluster.TakeOffline("out", 1)
 					require.NoError(o, err)
-					o.end(p, true)
+					o.commit(p)
 					restore()
 					restoreOther()
 					require.NoError(o, p.Begin(o.ctx()))
@@ -67,7 +67,7 @@ func TestAbortAfterARestartKeepsALostCommit(t *testing.T) {
 					if err := work(o, p); err != nil {
 						require.ErrorIs(o, err, txnsession.ErrLostMarker)
 					}
-					o.end(p, false)
+					o.abort(p)
 					o.pass(time.Minute)
 					o.requireSettled(10, "first", "other")
 				})

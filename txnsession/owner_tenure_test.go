@@ -282,7 +282,7 @@ func TestSuccessorThatKeepsTheTransactionIsAFence(t *testing.T) {
 func TestTimeoutOfARepairIsNoFence(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		p := o.producer()
-		o.lose(p, false)()
+		o.loseMarkers(p, firstAborts)
 		cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
 		o.pass(2 * time.Minute)
 		require.Positive(o, cut.Hits())

@@ -208,9 +208,9 @@ func TestForwardingToTheInputIsLogged(t *testing.T) {
 						require.NoError(t, s.Commit(k.Ctx()))
 					}
 					if to == "" {
-						require.Equal(t, []string{"a transaction writes to a topic that it also consumes; unless this is intended, set the Topic of records that you forward"}, rec.warned)
+						require.Equal(t, []string{"a transaction writes to a topic that it also consumes; unless this is intended, set the Topic of records that you forward"}, rec.log.Messages())
 					} else {
-						require.Empty(t, rec.warned)
+						require.Empty(t, rec.log.Messages())
 					}
 				}, txntest.SeedTopics(1, "other"))
 			})

@@ -26,7 +26,7 @@ func (o *outage) poolInRepair(action txntest.Action) (*txnsession.Pool, *txntest
 	require.NoError(o, pool.Do(o.ctx(), func(ctx context.Context, s *txnsession.Session) error {
 		p, err := producer.New(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 		require.NoError(o, err)
-		defer func() { restore = o.topicOffline("out") }()
+		defer func() { restore = o.takeTopicOffline("out") }()
 		return p.ProduceSync(ctx, &kgo.Record{Topic: "out", Value: []byte("first")}).FirstErr()
 	}))
 	o.pass(time.Second)
@@ -47,7 +47,7 @@ func doNothing(context.Context, *txnsession.Session) error { return nil }
 
 // The empty transaction has bumped the epoch, but the session has not got the response yet.
 func TestIdlePoolDoesNotTakeItsOwnRepairForASuccessor(t *testing.T) {
-	inOutage(t, documented, 2, func(o *outage) {
+	inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 		pool, cut := o.poolInRepair(txntest.CutAfter)
 		o.awaitRepair(cut)
 		o.pass(time.Minute)
@@ -62,7 +62,7 @@ func TestIdlePoolDoesNotTakeItsOwnRepairForASuccessor(t *testing.T) {
 func TestPoolDoesNotTakeTheRepairOfAClosedSessionForASuccessor(t *testing.T) {
 	for name, action := range map[string]txntest.Action{"response lost": txntest.CutAfter, "request lost": txntest.CutBefore} {
 		t.Run(name, func(t *testing.T) {
-			inOutage(t, documented, 2, func(o *outage) {
+			inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 				pool, cut := o.poolInRepair(action)
 				s, err := pool.Acquire(o.ctx())
 				require.NoError(o, err)

@@ -3,9 +3,7 @@ package txnsession_test
 import (
 	"context"
 	"errors"
-	"strings"
 	"sync"
-	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -33,24 +31,6 @@ func (k *kit) startTakeover(id string) {
 	require.NoError(k, err)
 	require.Equal(k, kerr.ConcurrentTransactions.Code, resp.ErrorCode)
 	k.AwaitMarkers()
-}
-
-// yieldLog counts the warnings that Begin waits.
-type yieldLog struct{ atomic.Int64 }
-
-func (*yieldLog) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (l *yieldLog) Log(_ kgo.LogLevel, msg string, _ ...any) {
-	if strings.Contains(msg, "before its timeout") {
-		l.Add(1)
-	}
-}
-
-// logYields applies to the sessions that are created afterward.
-func (k *kit) logYields() *yieldLog {
-	log := new(yieldLog)
-	k.nc = k.client(kgo.WithLogger(log))
-	return log
 }
 
 // timeBegin returns how long a successful Begin takes, apart from the backoff of an InitProducerId.
@@ -101,7 +81,7 @@ func eachRecovery(t *testing.T, test func(t *testing.T, k *kit, findAndRecover f
 
 func TestBeginYieldsOnceAfterAnEarlyAbort(t *testing.T) {
 	eachRecovery(t, func(t *testing.T, k *kit, findAndRecover func(*rawWriter)) {
-		log := k.logYields()
+		log := k.withLog()
 		s, w := k.open("id", "aborted")
 		k.startTakeover("id")
 		findAndRecover(w)
@@ -109,7 +89,7 @@ func TestBeginYieldsOnceAfterAnEarlyAbort(t *testing.T) {
 		require.NoError(t, k.writer(s).write(0, "next"), "the successor has died")
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.Zero(t, k.timeBegin(s))
-		require.EqualValues(t, 1, log.Load())
+		require.Equal(t, 1, log.Count("before its timeout"))
 	})
 }
 
@@ -306,7 +286,7 @@ func TestInitializeFindsAnEarlyAbortOfAnUnresolvedCommit(t *testing.T) {
 
 func TestYieldCountsFromTheFinding(t *testing.T) {
 	embedded(t, func(t *testing.T, k *kit) {
-		log := k.logYields()
+		log := k.withLog()
 		s, w := k.open("id", "aborted")
 		k.startTakeover("id")
 		require.Error(t, w.write(0, "rejected"))
@@ -321,7 +301,7 @@ func TestYieldCountsFromTheFinding(t *testing.T) {
 		require.Equal(t, txnsession.StateReady, s.State())
 
 		require.Equal(t, 500*time.Millisecond, k.timeBegin(s))
-		require.EqualValues(t, 1, log.Load())
+		require.Equal(t, 1, log.Count("before its timeout"))
 	})
 }
 
