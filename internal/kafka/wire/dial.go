@@ -35,7 +35,7 @@ type trackedKey struct{}
 
 func (c *sendContext) Value(key any) any {
 	if key == (trackedKey{}) {
-		return c.of
+		return c.request
 	}
 	return c.Context.Value(key)
 }

@@ -32,15 +32,19 @@ func (e *VersionError) Unwrap() error { return kerr.UnsupportedVersion }
 // If ctx is canceled first, t.Written reports whether the request may have been applied.
 func Send(ctx context.Context, to kmsg.Requestor, t Tracked) (kmsg.Response, error) {
 	b := t.base()
-	if b.minVersion() > 0 || b.once || b.guard != nil {
-		b.ctx.Context, b.ctx.of = ctx, b //nolint:fatcontext // replaces the context, and does not nest it
+	mayRejectWrite := b.minVersion() > 0 || b.once
+	mayRejectDial := b.guard != nil
+	if mayRejectWrite || mayRejectDial { // both work through the context that kgo is given
+		b.ctx.Context = ctx //nolint:fatcontext // replaces the context, and does not nest it
+		b.ctx.request = b
 		ctx = &b.ctx
 	}
 	resp, err := to.Request(ctx, t)
 	if t.TooOld() {
 		return nil, &VersionError{Key: t.Key(), Version: t.GetVersion(), Needed: b.minVersion()}
 	}
-	if b.once && b.ctx.rejected.Load() {
+	wasSecondWriteRejected := b.once && b.ctx.rejected.Load()
+	if wasSecondWriteRejected {
 		return nil, errWriteFailed
 	}
 	return resp, err
@@ -57,8 +61,8 @@ var errWriteFailed = errors.New("the connection broke while the request was bein
 // (TestSendRejectsALowVersion).
 type sendContext struct {
 	context.Context
-	of       *tracked
-	rejected atomic.Bool
+	request  *tracked    // where GuardedDialer finds the guard
+	rejected atomic.Bool // kgo must not write the request
 }
 
 var closedChan = make(chan struct{})

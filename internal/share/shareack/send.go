@@ -26,43 +26,52 @@ const topicBound = 5 * time.Second
 // Send sends TxnShareAcknowledge to every leader. It retries if a leader has
 // changed or reports a stale member epoch. The request is idempotent.
 func (r *Request) Send(ctx context.Context, t Txn) transport.Result {
-	s := sending{t: t, r: r, left: r.Acks, until: time.Now().Add(topicBound)}
+	s := sending{txn: t, req: r, remaining: r.Acks, findLeadersBy: time.Now().Add(topicBound)}
 	for attempt := 1; ; attempt++ {
 		byLeader, err := s.leaders(ctx)
 		if err != nil {
-			s.all.Err, s.all.Class = err, transport.ClassUnknown
-			return s.all
+			s.fail(err, transport.ClassUnknown)
+			return s.result
 		}
-		moved, stale := s.round(ctx, byLeader)
-		if s.all.Err != nil || len(s.left) == 0 {
-			return s.all
+		movedErr, staleErr := s.round(ctx, byLeader)
+		if s.result.Err != nil || len(s.remaining) == 0 {
+			return s.result
 		}
-		if stale != nil && !s.renewEpoch(ctx, stale) {
-			return s.all
+		if staleErr != nil {
+			s.renewEpoch(ctx, staleErr)
+			if s.result.Err != nil {
+				return s.result
+			}
 		}
-		if moved == nil {
+		if movedErr == nil {
 			continue
 		}
 		if err := s.refreshLeaders(ctx, attempt); err != nil {
-			s.all.Err, s.all.Class = canceledAfter(ctx, moved), transport.ClassRetriable
-			return s.all
+			s.fail(canceledAfter(ctx, movedErr), transport.ClassRetriable)
+			return s.result
 		}
 	}
 }
 
 // sending holds the state of one Send call.
 type sending struct {
-	t        Txn
-	r        *Request
-	left     []Ack            // not yet accepted
-	until    time.Time        // deadline for finding new leaders
-	renewals int              // how often STALE_MEMBER_EPOCH has made it look for a newer member epoch
-	all      transport.Result // Sent, NoResponse and MayArrive accumulate over all rounds
+	txn           Txn
+	req           *Request
+	remaining     []Ack            // the acknowledgements that no leader has accepted yet
+	findLeadersBy time.Time        // the deadline for finding new leaders
+	renewals      int              // how often STALE_MEMBER_EPOCH has made Send look for a newer member epoch
+	result        transport.Result // what Send returns; Sent, NoResponse and MayArrive accumulate over all rounds
 }
 
-// round sends one request to each leader. moved and stale are the errors of the
-// acknowledgements that must be retried.
-func (s *sending) round(ctx context.Context, byLeader map[int32][]Ack) (moved, stale error) {
+// fail sets the error that Send returns.
+func (s *sending) fail(err error, class transport.Class) {
+	s.result.Err = err
+	s.result.Class = class
+}
+
+// round sends one request to each leader, and leaves the acknowledgements to retry in s.remaining. It returns
+// the reasons for a retry: a leader has moved, or the member epoch is stale. Any other error fails the Send.
+func (s *sending) round(ctx context.Context, byLeader map[int32][]Ack) (movedErr, staleErr error) {
 	nodes := slices.Collect(maps.Keys(byLeader))
 	results := make([]transport.Result, len(nodes))
 	var wg sync.WaitGroup
@@ -71,42 +80,56 @@ func (s *sending) round(ctx context.Context, byLeader map[int32][]Ack) (moved, s
 			results[i] = transport.Result{Err: kerr.LeaderNotAvailable, Class: transport.ClassRefresh}
 			continue
 		}
-		wg.Go(func() { results[i] = s.t.Lane.Do(ctx, s.call(node, byLeader[node])) })
+		wg.Go(func() { results[i] = s.txn.Lane.Do(ctx, s.call(node, byLeader[node])) })
 	}
 	wg.Wait()
-	s.left = nil
+	s.remaining = nil
 	for i, res := range results {
-		s.all.AddAttemptsOf(res)
+		s.result.AddAttemptsOf(res)
+		if res.Err == nil {
+			continue
+		}
+		acks := byLeader[nodes[i]]
+		isCanceled := ctx.Err() != nil
+		hasMoved := res.Class == transport.ClassRefresh
+		mayFindLeader := !isCanceled && time.Now().Before(s.findLeadersBy)
+		isStale := res.Code == kerr.StaleMemberEpoch.Code
+		mayRenew := !isCanceled && s.req.NewerEpoch != nil && s.renewals < maxRenewals
+		hasFinalErr := s.result.Err != nil && !s.result.Class.Retries()
 		switch {
-		case res.Err == nil:
-		case res.Class == transport.ClassRefresh && ctx.Err() == nil && time.Now().Before(s.until):
-			s.left, moved = append(s.left, byLeader[nodes[i]]...), res.Err
-		case res.Code == kerr.StaleMemberEpoch.Code && s.r.NewerEpoch != nil && s.renewals < maxRenewals && ctx.Err() == nil:
-			s.left, stale = append(s.left, byLeader[nodes[i]]...), res.Err
-		case s.all.Err == nil || s.all.Class.Retries():
-			s.all.Err, s.all.Class, s.all.Code = res.Err, res.Class, res.Code
-			if res.Class == transport.ClassRefresh && ctx.Err() != nil {
-				s.all.Err = canceledAfter(ctx, res.Err)
+		case hasMoved && mayFindLeader:
+			s.remaining = append(s.remaining, acks...)
+			movedErr = res.Err
+		case isStale && mayRenew:
+			s.remaining = append(s.remaining, acks...)
+			staleErr = res.Err
+		case hasFinalErr: // keep the other leader's error, which no retry can fix
+		default:
+			err := res.Err
+			if hasMoved && isCanceled {
+				err = canceledAfter(ctx, err)
 			}
+			s.fail(err, res.Class)
+			s.result.Code = res.Code
 		}
 	}
-	return moved, stale
+	return movedErr, staleErr
 }
 
-// renewEpoch waits for a newer member epoch. It returns false if there is none.
-func (s *sending) renewEpoch(ctx context.Context, stale error) bool {
+// renewEpoch waits for a newer member epoch, and puts it in the request. If there is none, it fails the Send.
+func (s *sending) renewEpoch(ctx context.Context, staleErr error) {
 	s.renewals++
-	epoch := s.r.NewerEpoch(ctx, s.r.MemberEpoch)
+	epoch := s.req.NewerEpoch(ctx, s.req.MemberEpoch)
+	hasNewEpoch := epoch > 0 && epoch != s.req.MemberEpoch
 	switch {
 	case ctx.Err() != nil:
-		s.all.Err, s.all.Class = canceledAfter(ctx, stale), transport.ClassRetriable
-		return false
-	case epoch == s.r.MemberEpoch, epoch <= 0:
-		s.all.Err, s.all.Class, s.all.Code = stale, transport.ClassAbortable, kerr.StaleMemberEpoch.Code
-		return false
+		s.fail(canceledAfter(ctx, staleErr), transport.ClassRetriable)
+	case hasNewEpoch:
+		s.req.MemberEpoch = epoch
+	default:
+		s.fail(staleErr, transport.ClassAbortable)
+		s.result.Code = kerr.StaleMemberEpoch.Code
 	}
-	s.r.MemberEpoch = epoch
-	return true
 }
 
 // canceledAfter wraps the cause of ctx and the last error from a leader.
@@ -114,8 +137,10 @@ func canceledAfter(ctx context.Context, last error) error {
 	return fmt.Errorf("%w; last attempt: %w", context.Cause(ctx), last)
 }
 
+// call builds the request for one leader. Its result has the worst error code of any partition.
 func (s *sending) call(node int32, acks []Ack) transport.Call {
-	topics, requested := requestTopics(acks), 0
+	topics := requestTopics(acks)
+	requested := 0
 	for _, rt := range topics {
 		requested += len(rt.Partitions)
 	}
@@ -123,22 +148,28 @@ func (s *sending) call(node int32, acks []Ack) transport.Call {
 		Target: transport.Node(node),
 		New: func() kmsg.Request {
 			req := wire.NewTxnShareAcknowledgeRequest()
-			req.ApiKey = s.t.Client.DraftKey("TxnShareAcknowledge")
-			req.TransactionalID, req.GroupID = s.t.TransactionalID, s.r.Group
-			req.ProducerID, req.ProducerEpoch = s.t.ProducerID, s.t.ProducerEpoch
-			req.MemberID, req.MemberEpoch = s.r.MemberID, s.r.MemberEpoch
+			req.ApiKey = s.txn.Client.DraftKey("TxnShareAcknowledge")
+			req.TransactionalID = s.txn.TransactionalID
+			req.GroupID = s.req.Group
+			req.ProducerID = s.txn.ProducerID
+			req.ProducerEpoch = s.txn.ProducerEpoch
+			req.MemberID = s.req.MemberID
+			req.MemberEpoch = s.req.MemberEpoch
 			req.Topics = topics
 			return req
 		},
 		Code: func(r kmsg.Response) (int16, string) {
 			resp := r.(*wire.TxnShareAcknowledgeResponse)
-			code, message := resp.ErrorCode, transport.Text(resp.ErrorMessage)
+			code := resp.ErrorCode
+			message := transport.Text(resp.ErrorMessage)
 			returned := 0
 			for _, rt := range resp.Topics {
 				returned += len(rt.Partitions)
 				for _, rp := range rt.Partitions {
-					if w := transport.WorseCode(wire.TxnShareAcknowledgeKey, code, rp.ErrorCode); w != code {
-						code, message = w, transport.Text(rp.ErrorMessage)
+					worse := transport.WorseCode(wire.TxnShareAcknowledgeKey, code, rp.ErrorCode)
+					if worse != code {
+						code = worse
+						message = transport.Text(rp.ErrorMessage)
 					}
 				}
 			}
@@ -147,6 +178,7 @@ func (s *sending) call(node int32, acks []Ack) transport.Call {
 	}
 }
 
+// requestTopics groups acknowledgements by topic and partition.
 func requestTopics(acks []Ack) []kmsg.ShareAcknowledgeRequestTopic {
 	var topics []kmsg.ShareAcknowledgeRequestTopic
 	for _, a := range acks {
@@ -176,17 +208,19 @@ func (s *sending) leaders(ctx context.Context) (map[int32][]Ack, error) {
 	}
 	by := make(map[int32][]Ack)
 	known := make(map[[16]byte]*transport.Topic) // avoids reloading a deleted topic on every lookup
-	for _, a := range s.left {
+	for _, a := range s.remaining {
 		leader := int32(-1)
 		info := known[a.TopicID]
 		if info == nil {
 			var err error
-			if info, err = s.t.Client.Topic(ctx, s.r.Topics[a.TopicID]); err != nil {
+			info, err = s.txn.Client.Topic(ctx, s.req.Topics[a.TopicID])
+			if err != nil {
 				return nil, err
 			}
 			known[a.TopicID] = info
 		}
-		if info.Err == nil && info.ID == a.TopicID && int(a.Partition) < len(info.Partitions) {
+		isSameTopic := info.Err == nil && info.ID == a.TopicID // neither deleted nor recreated
+		if isSameTopic && int(a.Partition) < len(info.Partitions) {
 			leader = info.Partitions[a.Partition].Leader
 		}
 		by[leader] = append(by[leader], a)
@@ -197,35 +231,35 @@ func (s *sending) leaders(ctx context.Context) (map[int32][]Ack, error) {
 // nameTopics resolves the names of topics that the caller knows only by ID.
 func (s *sending) nameTopics(ctx context.Context) error {
 	var unknown [][16]byte
-	for _, a := range s.r.Acks {
-		if s.r.Topics[a.TopicID] == "" && !slices.Contains(unknown, a.TopicID) {
+	for _, a := range s.req.Acks {
+		if s.req.Topics[a.TopicID] == "" && !slices.Contains(unknown, a.TopicID) {
 			unknown = append(unknown, a.TopicID)
 		}
 	}
 	if len(unknown) == 0 {
 		return nil
 	}
-	names, err := s.t.Client.TopicNames(ctx, unknown)
+	names, err := s.txn.Client.TopicNames(ctx, unknown)
 	if err != nil {
 		return err
 	}
-	if s.r.Topics == nil {
-		s.r.Topics = make(map[[16]byte]string)
+	if s.req.Topics == nil {
+		s.req.Topics = make(map[[16]byte]string)
 	}
 	for _, id := range unknown {
 		if names[id] == "" {
 			return fmt.Errorf("topic ID %x: %w", id, kerr.UnknownTopicID)
 		}
-		s.r.Topics[id] = names[id]
+		s.req.Topics[id] = names[id]
 	}
 	return nil
 }
 
 // refreshLeaders refreshes the metadata and backs off.
 func (s *sending) refreshLeaders(ctx context.Context, attempt int) error {
-	for _, name := range s.r.Topics {
+	for _, name := range s.req.Topics {
 		select {
-		case <-s.t.Client.RefreshTopics(name):
+		case <-s.txn.Client.RefreshTopics(name):
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
