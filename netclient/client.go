@@ -49,7 +49,11 @@ func FromClient(cl *kgo.Client, opts ...kgo.Opt) (*Client, error) {
 	if cl == nil {
 		return nil, errors.New("netclient.FromClient: the client is nil")
 	}
-	return build("netclient.FromClient", transport.Settings(cl), opts)
+	settings, err := transport.Settings(cl)
+	if err != nil {
+		return nil, fmt.Errorf("netclient.FromClient: %w", err)
+	}
+	return build("netclient.FromClient", settings, opts)
 }
 
 // build implements New and FromClient. who names the caller in errors. base holds the settings copied from

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/kafka/wire"
 )
@@ -47,12 +48,12 @@ func (cfg *config) add(who string, o kgo.Opt) error {
 	case opt:
 		return o.set(cfg)
 	case kgo.ProducerOpt:
-		name := transport.OptionName(o)
+		name := kgocompat.OptionName(o)
 		return errors.New(name + " given to " + who + ": " + placeOf(name))
 	case kgo.GroupOpt:
-		return errors.New(transport.OptionName(o) + " given to " + who + ": group options belong to the kgo client that consumes in the group")
+		return errors.New(kgocompat.OptionName(o) + " given to " + who + ": group options belong to the kgo client that consumes in the group")
 	case kgo.ConsumerOpt:
-		return errors.New(transport.OptionName(o) + " given to " + who + ": consumer options belong to the kgo client that consumes; shareconsumer.New has options of its own")
+		return errors.New(kgocompat.OptionName(o) + " given to " + who + ": consumer options belong to the kgo client that consumes; shareconsumer.New has options of its own")
 	}
 	cfg.kgo = append(cfg.kgo, o)
 	return nil

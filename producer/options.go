@@ -4,14 +4,12 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
-	"reflect"
-	"runtime"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -102,14 +100,6 @@ func apply(given []kgo.Opt, overrides ...kgo.Opt) (cl *kgo.Client, err error) {
 	return kgo.NewClient(slices.Concat(common, defaults, given, overrides)...)
 }
 
-// value returns an option's value, or otherwise if there is none of this type.
-func value[T any](cl *kgo.Client, option any, otherwise T) T {
-	if v, ok := cl.OptValue(option).(T); ok {
-		return v
-	}
-	return otherwise
-}
-
 // read reads the options from a non-idempotent client, because kgo rejects
 // MaxProduceRequestsInflightPerBroker for an idempotent one.
 func (set *settings) read(given []kgo.Opt) error {
@@ -121,7 +111,7 @@ func (set *settings) read(given []kgo.Opt) error {
 		return &OptionError{inflightName, err.Error()} // the idempotent client accepted every other option
 	}
 	defer cl.Close()
-	if slices.ContainsFunc(given, mayDisableIdempotency) {
+	if kgocompat.MayContain(given, "kgo.DisableIdempotentWrite") { // it takes a second client to confirm that
 		if err := checkWithIdempotentClient(given); err != nil {
 			return err
 		}
@@ -129,41 +119,50 @@ func (set *settings) read(given []kgo.Opt) error {
 	if err := rejectUnsupported(cl); err != nil {
 		return err
 	}
+	r := kgocompat.NewReader(cl)
 	set.source = writer.SourceOptions{
-		Partitioner: value[kgo.Partitioner](cl, kgo.RecordPartitioner, nil),
-		Topic:       value(cl, kgo.DefaultProduceTopic, ""),
-		TopicAlways: value(cl, kgo.DefaultProduceTopicAlways, false),
+		Partitioner: kgocompat.Read[kgo.Partitioner](r, kgo.RecordPartitioner),
+		Topic:       kgocompat.Read[string](r, kgo.DefaultProduceTopic),
+		TopicAlways: kgocompat.Read[bool](r, kgo.DefaultProduceTopicAlways),
+	}
+	set.writer = writer.Options{
+		BatchMaxBytes:      kgocompat.Read[func(string) int32](r, kgo.ProducerBatchMaxBytesFn),
+		MaxBufferedRecords: kgocompat.Read[int64](r, kgo.MaxBufferedRecords),
+		MaxBufferedBytes:   kgocompat.Read[int64](r, kgo.MaxBufferedBytes),
+		Linger:             kgocompat.Read[time.Duration](r, kgo.ProducerLinger),
+		ManualFlushing:     kgocompat.Read[bool](r, kgo.ManualFlushing),
+		RequestTimeout:     kgocompat.Read[time.Duration](r, kgo.ProduceRequestTimeout),
+		RecordTimeout:      kgocompat.Read[time.Duration](r, kgo.RecordDeliveryTimeout),
+		RecordRetries:      kgocompat.Read[int64](r, kgo.RecordRetries),
+		UnknownRetries:     kgocompat.Read[int64](r, kgo.UnknownTopicRetries),
+	}
+	if err := r.Err(); err != nil {
+		return err
 	}
 	if set.source.Partitioner == nil {
 		return &OptionError{"RecordPartitioner", "the partitioner is nil"}
 	}
-	set.writer = writer.Options{
-		BatchMaxBytes:      value[func(string) int32](cl, kgo.ProducerBatchMaxBytesFn, nil),
-		MaxBufferedRecords: value(cl, kgo.MaxBufferedRecords, int64(0)),
-		MaxBufferedBytes:   value(cl, kgo.MaxBufferedBytes, int64(0)),
-		Linger:             value(cl, kgo.ProducerLinger, time.Duration(0)),
-		ManualFlushing:     value(cl, kgo.ManualFlushing, false),
-		RequestTimeout:     value(cl, kgo.ProduceRequestTimeout, time.Duration(0)),
-		RecordTimeout:      value(cl, kgo.RecordDeliveryTimeout, time.Duration(0)),
-		RecordRetries:      value(cl, kgo.RecordRetries, int64(0)),
-		UnknownRetries:     value(cl, kgo.UnknownTopicRetries, int64(0)),
-	}
-	if err := set.readIdempotency(cl); err != nil {
+	if err := set.readIdempotency(r); err != nil {
 		return err
 	}
-	return set.readCompression(cl)
+	return set.readCompression(r)
 }
 
 // readCompression sets the compressor. If the user specified codecs, it builds
 // the compressor from them and stores them, so that producers with the same
 // codecs compare equal.
-func (set *settings) readCompression(cl *kgo.Client) error {
+func (set *settings) readCompression(r *kgocompat.Reader) error {
+	compressor := kgocompat.Read[kgo.Compressor](r, kgo.WithCompressor)
+	codecs := kgocompat.Read[[]kgo.CompressionCodec](r, kgo.ProducerBatchCompression)
+	if err := r.Err(); err != nil {
+		return err
+	}
 	o := &set.writer
-	if c := value[kgo.Compressor](cl, kgo.WithCompressor, nil); c != nil && c != unsetCompressor {
-		o.Compressor = c
+	if compressor != nil && compressor != unsetCompressor {
+		o.Compressor = compressor
 		return nil
 	}
-	shared, err := compressorFor(value[[]kgo.CompressionCodec](cl, kgo.ProducerBatchCompression, nil))
+	shared, err := compressorFor(codecs)
 	o.Codecs, o.Compressor = shared.codecs, shared.compressor
 	return err
 }
@@ -171,27 +170,20 @@ func (set *settings) readCompression(cl *kgo.Client) error {
 const inflightName = "MaxProduceRequestsInflightPerBroker"
 
 // readIdempotency reads RequiredAcks and MaxProduceRequestsInflightPerBroker.
-func (set *settings) readIdempotency(cl *kgo.Client) error {
-	if acks, ok := cl.OptValue(kgo.RequiredAcks).(kgo.Acks); !ok || acks != kgo.AllISRAcks() {
+func (set *settings) readIdempotency(r *kgocompat.Reader) error {
+	acks := kgocompat.Read[kgo.Acks](r, kgo.RequiredAcks)
+	n := kgocompat.Read[int](r, kgo.MaxProduceRequestsInflightPerBroker)
+	if err := r.Err(); err != nil {
+		return err
+	}
+	if acks != kgo.AllISRAcks() {
 		return &OptionError{"RequiredAcks", "a transaction needs the acknowledgement of all replicas"}
 	}
-	n := value(cl, kgo.MaxProduceRequestsInflightPerBroker, 0)
 	if n > writer.MaxInflight {
 		return &OptionError{inflightName, fmt.Sprintf("%d is more than %d, the number of batches in which a broker detects duplicates", n, writer.MaxInflight)}
 	}
 	set.writer.MaxInflight = n
 	return nil
-}
-
-// mayDisableIdempotency reports whether o may be kgo.DisableIdempotentWrite,
-// which takes a second client to confirm. Each kgo option holds a closure that
-// is named after it.
-func mayDisableIdempotency(o kgo.Opt) bool {
-	v := reflect.ValueOf(o)
-	if v.Kind() != reflect.Struct || v.NumField() != 1 || v.Field(0).Kind() != reflect.Func {
-		return true
-	}
-	return strings.Contains(runtime.FuncForPC(v.Field(0).Pointer()).Name(), "DisableIdempotentWrite")
 }
 
 // checkWithIdempotentClient returns the errors that read's non-idempotent
@@ -202,7 +194,11 @@ func checkWithIdempotentClient(given []kgo.Opt) error {
 		return err
 	}
 	defer cl.Close()
-	if value(cl, kgo.DisableIdempotentWrite, false) {
+	isDisabled, err := kgocompat.Value[bool](cl, kgo.DisableIdempotentWrite)
+	if err != nil {
+		return err
+	}
+	if isDisabled {
 		return &OptionError{"DisableIdempotentWrite", "a transaction needs idempotent writes"}
 	}
 	return rejectUnsupported(cl)
@@ -211,27 +207,32 @@ func checkWithIdempotentClient(given []kgo.Opt) error {
 // rejectUnsupported returns an error for the first option that a session's producer
 // cannot support.
 func rejectUnsupported(cl *kgo.Client) error {
-	for _, o := range []struct {
+	r := kgocompat.NewReader(cl)
+	unsupported := []struct {
 		name   string
 		given  bool
 		reason string
 	}{
 		{
-			"TransactionalID", value(cl, kgo.TransactionalID, "") != "",
+			"TransactionalID", kgocompat.Read[string](r, kgo.TransactionalID) != "",
 			"the transactional ID belongs to the session: pass it to txnsession.New or NewTransactional",
 		},
 		{
-			"TransactionTimeout", value(cl, kgo.TransactionTimeout, unsetTimeout) != unsetTimeout,
+			"TransactionTimeout", kgocompat.Read[time.Duration](r, kgo.TransactionTimeout) != unsetTimeout,
 			"the timeout belongs to the session: use txnsession.TransactionTimeout",
 		},
-		{"AllowIdempotentProduceCancellation", value(cl, kgo.AllowIdempotentProduceCancellation, false), "canceling a record fails its transaction: abort it instead"},
+		{"AllowIdempotentProduceCancellation", kgocompat.Read[bool](r, kgo.AllowIdempotentProduceCancellation), "canceling a record fails its transaction: abort it instead"},
 		{
-			"ProducerOnDataLossDetected", value[func(string, int32)](cl, kgo.ProducerOnDataLossDetected, nil) != nil,
+			"ProducerOnDataLossDetected", kgocompat.Read[func(string, int32)](r, kgo.ProducerOnDataLossDetected) != nil,
 			"a transaction never continues after data loss: the record's promise and the session report it",
 		},
-		{"RackAwarePartitioning", value(cl, kgo.RackAwarePartitioning, false), "it needs kgo.Rack, a consumer option that producers do not take"},
-		{"StreamingCompression", value(cl, kgo.StreamingCompression, false), "the size of batches is limited before compression"},
-	} {
+		{"RackAwarePartitioning", kgocompat.Read[bool](r, kgo.RackAwarePartitioning), "it needs kgo.Rack, a consumer option that producers do not take"},
+		{"StreamingCompression", kgocompat.Read[bool](r, kgo.StreamingCompression), "the size of batches is limited before compression"},
+	}
+	if err := r.Err(); err != nil {
+		return err
+	}
+	for _, o := range unsupported {
 		if o.given {
 			return &OptionError{o.name, o.reason}
 		}

@@ -1,12 +1,13 @@
 package producer
 
 import (
-	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 )
 
 // Reading options requires a kgo client, which costs far more than the rest of
@@ -29,7 +30,7 @@ func readOrReuse(given []kgo.Opt) (settings, error) {
 	if len(given) == 0 {
 		cache = &defaultsRead
 	}
-	if r := cache.Load(); r != nil && slices.EqualFunc(r.given, given, isCopy) {
+	if r := cache.Load(); r != nil && slices.EqualFunc(r.given, given, kgocompat.SameProducerOpt) {
 		return r.values, nil
 	}
 	r := &optionsRead{given: given}
@@ -38,15 +39,6 @@ func readOrReuse(given []kgo.Opt) (settings, error) {
 	}
 	cache.Store(r)
 	return r.values, nil
-}
-
-var kgoOptionType = reflect.TypeOf(kgo.ManualFlushing())
-
-// isCopy reports whether a and b are the result of the same call of one of kgo's options.
-// They hold functions, so a == b would panic. Two reflect.Values are equal only if they
-// refer to the same memory.
-func isCopy(a, b kgo.Opt) bool {
-	return reflect.TypeOf(a) == kgoOptionType && reflect.ValueOf(a) == reflect.ValueOf(b)
 }
 
 // compressors caches one compressor per list of codecs. A compressor holds a

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/replaytag"
@@ -171,7 +172,7 @@ func (s *source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Pee
 	defer cancel()
 	window, _ := s.groupSetting(ctx, windowSetting)
 	at := behind.Offset + cmp.Or(window, defaultWindow)
-	cl, err := kgo.NewClient(append(transport.Settings(s.cfg.Client.KgoClient()),
+	cl, err := kgo.NewClient(append(door.Of(s.cfg.Client).Settings(),
 		kgo.WithContext(ctx), kgo.DisableClientMetrics(), kgo.DisableFetchSessions(), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{behind.Topic: {behind.Partition: kgo.NewOffset().At(at)}}), kgo.ConsumeResetOffset(kgo.NoResetOffset()),
 	)...)

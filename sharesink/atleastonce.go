@@ -40,15 +40,15 @@ type writes struct {
 
 func newWrites() *writes { return &writes{idle: make(chan struct{}, 1)} }
 
-func newAtLeastOnce(nc *netclient.Client, source shareSource, log kgo.Logger) (*atLeastOnce, error) {
+func newAtLeastOnce(nc *netclient.Client, maxBuffered int64, source shareSource, log kgo.Logger) (*atLeastOnce, error) {
 	// The module's producer needs a session, hence a kgo client: with the settings and hooks of the
 	// netclient. The hooks do not see its creation, since they may allow only one client.
 	hooks := kgo.WithHooks(door.Of(nc).EventHooks()...)
-	cl, err := kgo.NewClient(append(transport.Settings(nc.KgoClient()), kgo.ProducerLinger(0), hooks)...)
+	cl, err := kgo.NewClient(append(door.Of(nc).Settings(), kgo.ProducerLinger(0), hooks)...)
 	if err != nil {
 		return nil, err
 	}
-	producer := newPatientProducer(cl, log, source.Group())
+	producer := newPatientProducer(cl, maxBuffered, log, source.Group())
 	return &atLeastOnce{source: source, producer: producer, log: log, writes: newWrites()}, nil
 }
 

@@ -36,9 +36,8 @@ type patientProducer struct {
 	lastRetry chan struct{}
 }
 
-func newPatientProducer(cl *kgo.Client, log kgo.Logger, group string) *patientProducer {
-	limit, _ := cl.OptValue(kgo.MaxBufferedRecords).(int64)
-	return &patientProducer{cl: cl, log: log, group: group, waiting: make(chan struct{}, limit)}
+func newPatientProducer(cl *kgo.Client, maxBuffered int64, log kgo.Logger, group string) *patientProducer {
+	return &patientProducer{cl: cl, log: log, group: group, waiting: make(chan struct{}, maxBuffered)}
 }
 
 // produce is like kgo's Produce. For a new topic, it first waits for room in p.waiting.

@@ -179,7 +179,7 @@ func (r *runner) open() error {
 // openDestination sets r.destination for the worker's mode. The caller must call closeDestination, even after an error.
 func (r *runner) openDestination() (closeDestination func(), err error) {
 	if r.cfg.Mode == AtLeastOnce {
-		r.atLeastOnce, err = newAtLeastOnce(r.w.nc, r.source, r.w.log)
+		r.atLeastOnce, err = newAtLeastOnce(r.w.nc, r.w.maxBuffered, r.source, r.w.log)
 		if err != nil {
 			return func() {}, err
 		}

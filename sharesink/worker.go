@@ -3,6 +3,7 @@ package sharesink
 import (
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -10,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -25,6 +27,7 @@ type Worker struct {
 
 	hasTransactionTimeout bool // the user has set cfg.TransactionTimeout, so it is not the default
 
+	maxBuffered int64 // with AtLeastOnce, the default of kgo.MaxBufferedRecords
 	probeWrites probeWrites
 
 	noRenewals sync.Once  // lets only one task report that locks cannot be renewed
@@ -49,6 +52,13 @@ func New(nc *netclient.Client, cfg Config, newTask func() Task) (*Worker, error)
 	if err != nil {
 		return nil, err
 	}
+	var maxBuffered int64
+	if cfg.Mode == AtLeastOnce {
+		maxBuffered, err = kgocompat.Value[int64](nc.KgoClient(), kgo.MaxBufferedRecords)
+		if err != nil {
+			return nil, fmt.Errorf("sharesink: %w", err)
+		}
+	}
 	cfg.Topics = slices.Clone(cfg.Topics)
 	return &Worker{
 		nc:                    nc,
@@ -56,6 +66,7 @@ func New(nc *netclient.Client, cfg Config, newTask func() Task) (*Worker, error)
 		opts:                  opts,
 		log:                   door.Of(nc).LoggerOf("sharesink"),
 		hasTransactionTimeout: cfg.TransactionTimeout > 0,
+		maxBuffered:           maxBuffered,
 		newTask:               newTask,
 	}, nil
 }

@@ -6,7 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -34,17 +34,21 @@ func followerOpts(nc *netclient.Client, opts []kgo.Opt) ([]kgo.Opt, error) {
 		case nil:
 			return nil, invalidf("option %d is nil", i+1)
 		case kgo.GroupOpt:
-			return nil, invalidf("leave out %s: a view joins no group", transport.OptionName(o))
+			return nil, invalidf("leave out %s: a view joins no group", kgocompat.OptionName(o))
 		case kgo.ProducerOpt:
-			return nil, invalidf("leave out %s: a view writes nothing", transport.OptionName(o))
+			return nil, invalidf("leave out %s: a view writes nothing", kgocompat.OptionName(o))
 		}
-		if name := transport.OptionName(o); ownOptions[name] != "" {
+		name, err := kgocompat.Identify(o)
+		if err != nil {
+			return nil, invalidf("%w", err)
+		}
+		if ownOptions[name] != "" {
 			return nil, invalidf("leave out %s: %s", name, ownOptions[name])
 		}
 	}
 	opts, err := door.Of(nc).WithConsumerHooks(opts)
 	if err == nil {
-		opts = slices.Concat(transport.Settings(nc.KgoClient()), []kgo.Opt{
+		opts = slices.Concat(door.Of(nc).Settings(), []kgo.Opt{
 			kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 			kgo.KeepControlRecords(),                    // so that the position passes a marker at the log's end
 			kgo.ConsumeResetOffset(kgo.NoResetOffset()), // a reset would skip tombstones

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/member"
@@ -80,7 +81,7 @@ const listRetryTimeout = time.Second
 
 // retryTimeouts returns the netclient's kgo.RetryTimeoutFn, with at most listRetryTimeout for ListOffsets.
 func (g *consumerGroup) retryTimeouts() func(key int16) time.Duration {
-	timeoutOf, _ := g.l.tc.OptValue(kgo.RetryTimeoutFn).(func(int16) time.Duration)
+	timeoutOf := g.l.tc.Values().RetryTimeoutFn
 	return func(key int16) time.Duration {
 		timeout := timeoutOf(key)
 		isUnlimited := timeout == 0
@@ -102,7 +103,7 @@ func (g *consumerGroup) configure(opts []kgo.Opt) error {
 	if err != nil {
 		return err
 	}
-	defaults := append(transport.Settings(l.nc.KgoClient()),
+	defaults := append(l.tc.Settings(),
 		kgo.FetchIsolationLevel(kgo.ReadCommitted()),
 		kgo.FetchMaxWait(500*time.Millisecond), // a partition that is new or resumed waits for the fetch in flight
 		kgo.HeartbeatInterval(time.Second),     // a member learns of a rebalance by its heartbeat
@@ -114,13 +115,13 @@ func (g *consumerGroup) configure(opts []kgo.Opt) error {
 	}
 	g.cfg.IDPrefix = l.cfg.idPrefix + l.group
 	g.cfg.Opts = slices.Concat(defaults, opts, own)
-	if age, _ := l.tc.OptValue(kgo.MetadataMaxAge).(time.Duration); age > metadataMaxAge {
+	if l.tc.Values().MetadataMaxAge > metadataMaxAge {
 		sooner := slices.Concat(defaults, []kgo.Opt{kgo.MetadataMaxAge(metadataMaxAge)}, opts, own)
 		if kgo.ValidateOpts(sooner...) == nil { // kgo rejects an age below the user's MetadataMinAge
 			g.cfg.Opts = sooner
 		}
 	}
-	return kgo.ValidateOpts(g.cfg.Opts...)
+	return g.cfg.ReadOpts()
 }
 
 // rebalanceTimeout returns the members' kgo.RebalanceTimeout. For a static member, that outlasts the session. Suppose
@@ -134,50 +135,37 @@ func (g *consumerGroup) rebalanceTimeout() time.Duration {
 	return max(g.l.cfg.rebalanceTimeout(), g.sessionTimeout+scheduler.ExpelAfter)
 }
 
-// readOptions reads what the loop must know of the user's options. Their values can only be read
-// from a client; without topics, it connects to no broker.
+// readOptions reads what the loop must know of the user's options.
 func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
-	read := []kgo.Opt{kgo.ConsumerGroup(g.l.group), kgo.DisableAutoCommit(), kgo.DisableClientMetrics()}
 	for _, o := range opts {
-		switch o.(type) {
-		case kgo.ProducerOpt:
-			return fmt.Errorf("%s is given to ConsumerGroup; it belongs in ProducerOpts", transport.OptionName(o))
-		case kgo.GroupOpt:
-			read = append(read, o)
-		default:
-			switch transport.OptionName(o) {
-			case "kgo.WithContext", "kgo.ConsumeRegex", "kgo.ConsumeExcludeTopics":
-				read = append(read, o)
-			}
+		if _, isForProducers := o.(kgo.ProducerOpt); isForProducers {
+			return fmt.Errorf("%s is given to ConsumerGroup; it belongs in ProducerOpts", kgocompat.OptionName(o))
 		}
 	}
-	cl, err := kgo.NewClient(read...)
+	values, err := kgocompat.PeekContext(opts)
 	if err != nil {
 		return err
 	}
-	defer cl.Close()
-	g.cfg.Values = cl.Context() //nolint:fatcontext // it is set once
-	for _, o := range read {    // kgo has a callback even where none was given
-		switch transport.OptionName(o) {
-		case "kgo.OnPartitionsAssigned":
-			g.cfg.OnAssigned, _ = cl.OptValue(kgo.OnPartitionsAssigned).(group.Callback)
-		case "kgo.OnPartitionsRevoked":
-			g.cfg.OnRevoked, _ = cl.OptValue(kgo.OnPartitionsRevoked).(group.Callback)
-		case "kgo.OnPartitionsLost":
-			g.cfg.OnLost, _ = cl.OptValue(kgo.OnPartitionsLost).(group.Callback)
-		}
-	}
-	g.cfg.OnBlocked, _ = cl.OptValue(kgo.OnPartitionsCallbackBlocked).(func(context.Context, *kgo.Client))
-	g.cfg.OnOffsetsFetched, _ = cl.OptValue(kgo.OnOffsetsFetched).(func(context.Context, *kgo.Client, *kmsg.OffsetFetchResponse) error)
-	g.cfg.AdjustOffsets, _ = cl.OptValue(kgo.AdjustFetchOffsetsFn).(func(context.Context, group.Offsets) (group.Offsets, error))
-	g.cfg.IsRegex, _ = cl.OptValue(kgo.ConsumeRegex).(bool)
-	g.instanceID, _ = cl.OptValue(kgo.InstanceID).(string)
-	g.sessionTimeout, _ = cl.OptValue(kgo.SessionTimeout).(time.Duration)
+	g.cfg.Values = values
+	inGroup := []kgo.Opt{kgo.ConsumerGroup(g.l.group), kgo.DisableAutoCommit()}
+	return kgocompat.Inspect(slices.Concat(g.l.tc.Settings(), inGroup, opts), g.readValues)
+}
+
+// readValues reads the user's callbacks, and the options from which the loop derives its own.
+func (g *consumerGroup) readValues(r *kgocompat.Reader) {
+	g.cfg.OnAssigned = kgocompat.Read[group.Callback](r, kgo.OnPartitionsAssigned)
+	g.cfg.OnRevoked = kgocompat.Read[group.Callback](r, kgo.OnPartitionsRevoked)
+	g.cfg.OnLost = kgocompat.Read[group.Callback](r, kgo.OnPartitionsLost)
+	g.cfg.OnBlocked = kgocompat.Read[func(context.Context, *kgo.Client)](r, kgo.OnPartitionsCallbackBlocked)
+	g.cfg.OnOffsetsFetched = kgocompat.Read[func(context.Context, *kgo.Client, *kmsg.OffsetFetchResponse) error](r, kgo.OnOffsetsFetched)
+	g.cfg.AdjustOffsets = kgocompat.Read[func(context.Context, group.Offsets) (group.Offsets, error)](r, kgo.AdjustFetchOffsetsFn)
+	g.cfg.IsRegex = kgocompat.Read[bool](r, kgo.ConsumeRegex)
+	g.instanceID = kgocompat.Read[string](r, kgo.InstanceID)
+	g.sessionTimeout = kgocompat.Read[time.Duration](r, kgo.SessionTimeout)
 	if g.cfg.IsRegex {
-		excluded, _ := cl.OptValue(kgo.ConsumeExcludeTopics).([]string)
+		excluded := kgocompat.Read[[]string](r, kgo.ConsumeExcludeTopics)
 		g.l.readsTopic = func(topic string) bool { return matchesAny(g.cfg.Topics, topic) && !matchesAny(excluded, topic) }
 	}
-	return nil
 }
 
 func matchesAny(patterns []string, topic string) bool {

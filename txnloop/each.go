@@ -2,11 +2,11 @@ package txnloop
 
 import (
 	"context"
-	"reflect"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/loop/loopcall"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
@@ -42,14 +42,14 @@ type each func(ctx context.Context, tx *Tx, r *kgo.Record) error
 // has created it. A handler that only wraps such a handler may have done something for all its records, and must not
 // get some of them again.
 func mayLeave(h Handler) bool {
-	isEach := reflect.ValueOf(h).Pointer() == reflect.ValueOf(each(nil).call).Pointer()
+	isEach := kgocompat.SameCode(h, each(nil).call)
 	return isEach || isLinked(h)
 }
 
 // isLinked reports whether loopcall.MayLeave has created the handler, as it does for the inbox. Such a handler is called
 // linked, because it also uses the loop through package loopcall.
 func isLinked(h Handler) bool {
-	return reflect.ValueOf(h).Pointer() == reflect.ValueOf(loopcall.MayLeave[Tx](nil, nil)).Pointer()
+	return kgocompat.SameCode(h, loopcall.MayLeave[Tx](nil, nil))
 }
 
 // timeLimit returns for how long a handler that may leave records begins new ones in a call.

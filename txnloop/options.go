@@ -8,7 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/loop/changelog"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
@@ -245,30 +245,26 @@ func (c *config) readProducerOpts(nc *netclient.Client) error {
 	if err := rejectOwnOptions(c.producerOpts); err != nil {
 		return err
 	}
-	for _, o := range c.producerOpts {
-		switch transport.OptionName(o) {
-		case "kgo.DefaultProduceTopicAlways":
-			c.oneTopic = true
-		case "kgo.UnknownTopicRetries":
-			c.waitsForTopics = valueOf[int64](o, "UnknownTopicRetries") < 0
-		case "kgo.DefaultProduceTopic":
-			c.defaultTopic = valueOf[string](o, "DefaultProduceTopic")
-		}
-	}
 	p, err := producer.NewTransactional(nc, "unused", c.producerOpts...)
 	if err != nil {
 		return err
 	}
-	return p.Close(member.Canceled)
-}
-
-// valueOf returns what an option sets, which only a client can read.
-func valueOf[T string | int64](o kgo.Opt, name string) (value T) {
-	if cl, err := kgo.NewClient(o, kgo.DisableClientMetrics()); err == nil {
-		value, _ = cl.OptValue(name).(T)
-		cl.Close()
+	if err := p.Close(member.Canceled); err != nil {
+		return err
 	}
-	return value
+	if len(c.producerOpts) == 0 {
+		return nil
+	}
+	// Without these two, kgo would reject some limits for batches and requests in flight that a producer accepts.
+	opts := slices.Grow([]kgo.Opt{kgo.BrokerMaxWriteBytes(1 << 30), kgo.DisableIdempotentWrite()}, len(c.producerOpts))
+	for _, o := range c.producerOpts {
+		opts = append(opts, o)
+	}
+	return kgocompat.Inspect(opts, func(r *kgocompat.Reader) {
+		c.oneTopic = kgocompat.Read[bool](r, kgo.DefaultProduceTopicAlways)
+		c.waitsForTopics = kgocompat.Read[int64](r, kgo.UnknownTopicRetries) < 0
+		c.defaultTopic = kgocompat.Read[string](r, kgo.DefaultProduceTopic)
+	})
 }
 
 const (
@@ -306,14 +302,19 @@ var ownOptions = map[string]string{
 	"shareconsumer.MaxRecords":     "use txnloop.MaxRecords",
 }
 
-// rejectOwnOptions returns an error for each of the loop's own options.
+// rejectOwnOptions returns an error for each of the loop's own options. It goes by their names, because no value
+// shows an option that was given with kgo's default.
 func rejectOwnOptions[O any](opts []O) error {
 	var errs []error
 	for _, o := range opts {
 		if any(o) == nil {
 			return errNilOption
 		}
-		if name := transport.OptionName(o); ownOptions[name] != "" {
+		name, err := kgocompat.Identify(o)
+		if err != nil {
+			return err
+		}
+		if ownOptions[name] != "" {
 			errs = append(errs, fmt.Errorf("leave out %s: %s", name, ownOptions[name]))
 		}
 	}

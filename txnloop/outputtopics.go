@@ -121,7 +121,7 @@ func (o *outputTopics) lookUp(ctx context.Context, name string, isNew bool) erro
 	ctx, cancel := context.WithTimeout(ctx, lookupLimit)
 	defer cancel()
 	patience := newTopicTime
-	if creates, _ := o.tc.OptValue(kgo.AllowAutoTopicCreation).(bool); creates {
+	if o.tc.Values().AllowAutoTopicCreation {
 		patience = autoCreatedTime
 	}
 	for began := time.Now(); ; {

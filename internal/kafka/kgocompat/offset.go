@@ -32,6 +32,10 @@ func FieldsOf(o kgo.Offset) OffsetFields {
 	}
 }
 
+// IsNoReset reports whether o has the flag of kgo.NoResetOffset. AtCommitted sets the flag and At keeps it, so the two
+// offsets below are equal only if o has it.
+func IsNoReset(o kgo.Offset) bool { return o.At(0) == o.AtCommitted().At(0) }
+
 // needsJSON reports whether o may have a relative part or a lookback.
 func needsJSON(o kgo.Offset) bool {
 	at := o.EpochOffset().Offset

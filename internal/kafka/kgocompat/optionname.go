@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"regexp"
 	"runtime"
+	"slices"
 	"strings"
 	"sync"
 
@@ -16,7 +17,7 @@ import (
 // OptionName returns the name of the function that created an option, such as "kgo.ProducerLinger". For an option
 // that kgo has not created, it uses the OptionName method if there is one, and otherwise the type name.
 //
-// The result is only for messages. To decide something, read the option's value, or else use [Identify] or [MayBe].
+// The result is only for messages. To decide something, read the option's value, or else use [Identify] or [MayContain].
 func OptionName(o any) string {
 	if named, ok := o.(interface{ OptionName() string }); ok {
 		return named.OptionName()
@@ -36,11 +37,29 @@ func Identify(o any) (string, error) {
 	return name, nil
 }
 
-// MayBe reports whether o is the named option, or an unrecognized one, which may be or wrap the named option. It lets
-// the caller skip an expensive check of the option's value. The name must be one of those in samples.
-func MayBe(o kgo.Opt, name string) bool {
-	creator := creatorOf(o)
-	return creator == name || creator == "" || wrongNames()[creator]
+// MayContain reports whether opts has the named option, or an unrecognized one, which may be or wrap the named option.
+// It lets the caller skip an expensive check of the option's value. The name must be one of those in samples.
+func MayContain(opts []kgo.Opt, name string) bool {
+	return slices.ContainsFunc(opts, func(o kgo.Opt) bool {
+		creator := creatorOf(o)
+		return creator == name || creator == "" || wrongNames()[creator]
+	})
+}
+
+// Split separates the options with a name from the others. It fails as [Identify] does.
+func Split(opts []kgo.Opt, name string) (named, others []kgo.Opt, _ error) {
+	for _, o := range opts {
+		found, err := Identify(o)
+		if err != nil {
+			return nil, nil, err
+		}
+		if found == name {
+			named = append(named, o)
+		} else {
+			others = append(others, o)
+		}
+	}
+	return named, others, nil
 }
 
 // wrongNames returns the names that OptionName gives to the samples that it does not recognize.

@@ -57,6 +57,24 @@ func PeekHooks(opts []kgo.Opt) ([]kgo.Hook, error) {
 	return slices.DeleteFunc(slices.Clone(hooks), isPeeker), err
 }
 
+// PeekContext returns a context with the values of kgo.WithContext in opts. It may be canceled. Inspect replaces that
+// option, so PeekContext finds it by its name, and fails as [Identify] does.
+func PeekContext(opts []kgo.Opt) (context.Context, error) {
+	named, _, err := Split(opts, "kgo.WithContext")
+	if err != nil {
+		return nil, err
+	}
+	if len(named) == 0 {
+		return context.Background(), nil
+	}
+	cl, err := kgo.NewClient(append(named, kgo.DisableClientMetrics())...) // without topics, it connects to no broker
+	if err != nil {
+		return nil, err
+	}
+	defer cl.Close()
+	return cl.Context(), nil
+}
+
 func isPeeker(h kgo.Hook) bool {
 	_, ok := h.(peeker)
 	return ok

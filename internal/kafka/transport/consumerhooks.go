@@ -1,11 +1,12 @@
 package transport
 
 import (
-	"reflect"
 	"slices"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 )
 
 // WithConsumerHooks returns the options for any number of kgo clients that consume beside c: opts, with
@@ -14,19 +15,22 @@ import (
 // A hook in opts replaces those of c that have its type, not only itself: two tracers would each start
 // a span for a record, and then both end the second.
 func (c *Client) WithConsumerHooks(opts []kgo.Opt) ([]kgo.Opt, error) {
-	hookOpts, others := splitOpts(opts, "kgo.WithHooks")
-	own, err := peek[[]kgo.Hook](hookOpts, kgo.WithHooks)
+	// kgo.WithHooks only adds hooks, so the options themselves must be found and left out.
+	hookOpts, others, err := kgocompat.Split(opts, "kgo.WithHooks")
 	if err != nil {
 		return nil, err
 	}
-	own = slices.DeleteFunc(slices.Clone(own), isPeeker)
+	own, err := kgocompat.PeekHooks(hookOpts)
+	if err != nil {
+		return nil, err
+	}
 	inherited := slices.DeleteFunc(slices.Clone(c.hooks), func(h kgo.Hook) bool {
-		return slices.ContainsFunc(own, func(o kgo.Hook) bool { return reflect.TypeOf(o) == reflect.TypeOf(h) })
+		return slices.ContainsFunc(own, func(o kgo.Hook) bool { return kgocompat.SameType(o, h) })
 	})
 	hooks := eventHooks(slices.Concat(inherited, own))
 	for _, h := range own {
 		a := &announcer{hook: h, key: h, all: &c.announced}
-		if !reflect.ValueOf(h).Comparable() {
+		if !kgocompat.IsComparable(h) {
 			a.key = a
 		}
 		if !slices.Contains(c.hooks, a.key) { // otherwise it knows the lookup lane
@@ -89,16 +93,4 @@ func (a *announcer) OnClientClosed(*kgo.Client) {
 	if h, ok := a.hook.(kgo.HookClientClosed); ok {
 		h.OnClientClosed(known.first)
 	}
-}
-
-// splitOpts separates the options that one function has created from the others.
-func splitOpts(opts []kgo.Opt, name string) (named, others []kgo.Opt) {
-	for _, o := range opts {
-		if OptionName(o) == name {
-			named = append(named, o)
-		} else {
-			others = append(others, o)
-		}
-	}
-	return named, others
 }

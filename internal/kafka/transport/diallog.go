@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 )
 
 const (
@@ -18,13 +20,15 @@ const (
 
 // limitDialWarnings returns an option that wraps the logger of opts in a dialLogger, or none. All kgo
 // clients of a netclient copy the result from the lookup lane.
-func limitDialWarnings(opts []kgo.Opt) []kgo.Opt {
-	opts, _ = splitOpts(opts, "kgo.WithLogger")
-	log, _ := peek[kgo.Logger](opts, kgo.WithLogger) // these options are always valid
-	if log == nil {
-		return nil
+func limitDialWarnings(opts []kgo.Opt) ([]kgo.Opt, error) {
+	if !kgocompat.MayContain(opts, "kgo.WithLogger") {
+		return nil, nil
 	}
-	return []kgo.Opt{kgo.WithLogger(&dialLogger{Logger: log, warnedAt: make(map[string]time.Time)})}
+	log, err := kgocompat.Peek[kgo.Logger](opts, kgo.WithLogger)
+	if err != nil || log == nil {
+		return nil, err
+	}
+	return []kgo.Opt{kgo.WithLogger(&dialLogger{Logger: log, warnedAt: make(map[string]time.Time)})}, nil
 }
 
 // dialLogger lowers repeated warnings about an unreachable broker to DEBUG. In an outage, every lane

@@ -24,7 +24,7 @@ func TestUnreachableBrokersAreLoggedRarely(t *testing.T) {
 			}})
 			require.NoError(t, err)
 			defer c.Close()
-			other, err := kgo.NewClient(transport.Settings(c.LookupClient())...) // as for a lane or a group member
+			other, err := kgo.NewClient(c.Settings()...) // as for a lane or a group member
 			require.NoError(t, err)
 			defer other.Close()
 			for range 25 {

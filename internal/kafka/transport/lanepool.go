@@ -374,7 +374,7 @@ func (p *lanePool) open(i int, node int32) *pooledLane {
 		return lane
 	}
 	lane.lazy = newLazyClient(p.c,
-		kgo.Dialer(wire.GuardedDialer(value[wire.Dialer](p.c.lookupClient, kgo.Dialer, nil))),
+		kgo.Dialer(wire.GuardedDialer(p.c.values.dial)),
 		kgo.MetadataMaxAge(laneMetadataAge))
 	lane.lazy.leavesSeed = true
 	if p.brokers[node].works() {

@@ -164,7 +164,7 @@ func (lc *lazyClient) discoverNow(cl *kgo.Client) error {
 
 // restoreSeeds resets the seeds of cl to the user's: see leavesSeed.
 func (lc *lazyClient) restoreSeeds(cl *kgo.Client) {
-	_ = cl.UpdateSeedBrokers(value[[]string](lc.c.lookupClient, kgo.SeedBrokers, nil)...) // kgo has parsed them before
+	_ = cl.UpdateSeedBrokers(lc.c.values.seeds...) // kgo has parsed them before
 }
 
 // seedsFor returns the brokers that a new lane asks for the cluster's addresses: the node that needs

@@ -1,15 +1,15 @@
 package transport
 
 import (
-	"go/token"
+	"context"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kversion"
 	"github.com/twmb/franz-go/pkg/sasl"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/kafka/wire"
 )
 
@@ -17,64 +17,94 @@ import (
 // addresses, credentials, names, versions, limits and timeouts. It reads values rather than
 // reusing cl's options, which could join a group or begin a transaction a second time.
 // Hooks, metrics and the kgo.WithContext context are not copied. Both clients share the
-// SASL mechanisms, and only cl closes them.
-func Settings(cl *kgo.Client) []kgo.Opt {
-	var opts []kgo.Opt
-	read(cl, &opts, kgo.ClientID, kgo.ClientID)
-	if sv := cl.OptValues(kgo.SoftwareNameAndVersion); len(sv) == 2 {
-		name, _ := sv[0].(string)
-		version, _ := sv[1].(string)
-		opts = append(opts, kgo.SoftwareNameAndVersion(name, version))
-	}
-	if l, ok := cl.OptValue(kgo.WithLogger).(kgo.Logger); ok {
-		opts = append(opts, kgo.WithLogger(l))
-	}
-	read(cl, &opts, kgo.SeedBrokers, func(v []string) kgo.Opt { return kgo.SeedBrokers(v...) })
-	// The dialer of a built client includes its TLS and its dial timeout.
-	read(cl, &opts, kgo.Dialer, kgo.Dialer)
-	read(cl, &opts, kgo.SASL, func(v []sasl.Mechanism) kgo.Opt { return kgo.SASL(shareMechanisms(v)...) })
-	read(cl, &opts, kgo.MaxVersions, kgo.MaxVersions)
-	read(cl, &opts, kgo.MinVersions, kgo.MinVersions)
+// SASL mechanisms, and only cl closes them. It fails if a setting cannot be read.
+func Settings(cl *kgo.Client) ([]kgo.Opt, error) {
+	r := kgocompat.NewReader(cl)
+	opts := []kgo.Opt{
+		copyOf(r, kgo.ClientID),
+		kgo.SoftwareNameAndVersion(readSoftware(r)),
+		kgo.SeedBrokers(kgocompat.Read[[]string](r, kgo.SeedBrokers)...),
+		kgo.Dialer(kgocompat.ReadDialer(r)),
+		kgo.SASL(shareMechanisms(kgocompat.Read[[]sasl.Mechanism](r, kgo.SASL))...),
+		copyOf(r, kgo.MaxVersions),
+		copyOf(r, kgo.MinVersions),
 
-	read(cl, &opts, kgo.RequestTimeoutOverhead, kgo.RequestTimeoutOverhead)
-	read(cl, &opts, kgo.ConnIdleTimeout, kgo.ConnIdleTimeout)
-	read(cl, &opts, kgo.RetryBackoffFn, kgo.RetryBackoffFn)
-	read(cl, &opts, kgo.RequestRetries, func(v int64) kgo.Opt { return kgo.RequestRetries(int(v)) })
-	read(cl, &opts, kgo.RetryTimeoutFn, kgo.RetryTimeoutFn)
-	read(cl, &opts, kgo.ConcurrentTransactionsBackoff, kgo.ConcurrentTransactionsBackoff)
-	read(cl, &opts, kgo.MetadataMaxAge, kgo.MetadataMaxAge)
-	read(cl, &opts, kgo.MetadataMinAge, kgo.MetadataMinAge)
-	read(cl, &opts, kgo.ConsiderMissingTopicDeletedAfter, kgo.ConsiderMissingTopicDeletedAfter)
-	read(cl, &opts, kgo.BrokerMaxWriteBytes, kgo.BrokerMaxWriteBytes)
-	read(cl, &opts, kgo.BrokerMaxReadBytes, kgo.BrokerMaxReadBytes)
-	read(cl, &opts, kgo.MaxDecompressBatchBytes, kgo.MaxDecompressBatchBytes)
-	read(cl, &opts, kgo.WithPools, func(v []kgo.Pool) kgo.Opt { return kgo.WithPools(v...) })
-	read(cl, &opts, kgo.OnRebootstrapRequired, kgo.OnRebootstrapRequired)
-	readSwitch(cl, &opts, kgo.AllowAutoTopicCreation, kgo.AllowAutoTopicCreation)
-	readSwitch(cl, &opts, kgo.AlwaysRetryEOF, kgo.AlwaysRetryEOF)
-	return opts
+		copyOf(r, kgo.RequestTimeoutOverhead),
+		copyOf(r, kgo.ConnIdleTimeout),
+		copyOf(r, kgo.RetryBackoffFn),
+		kgo.RequestRetries(int(kgocompat.Read[int64](r, kgo.RequestRetries))),
+		copyOf(r, kgo.RetryTimeoutFn),
+		copyOf(r, kgo.ConcurrentTransactionsBackoff),
+		copyOf(r, kgo.MetadataMaxAge),
+		copyOf(r, kgo.MetadataMinAge),
+		copyOf(r, kgo.ConsiderMissingTopicDeletedAfter),
+		copyOf(r, kgo.BrokerMaxWriteBytes),
+		copyOf(r, kgo.BrokerMaxReadBytes),
+		copyOf(r, kgo.MaxDecompressBatchBytes),
+		copyOf(r, kgo.OnRebootstrapRequired),
+		kgo.WithPools(kgocompat.Read[[]kgo.Pool](r, kgo.WithPools)...),
+	}
+	if log := kgocompat.Read[kgo.Logger](r, kgo.WithLogger); log != nil {
+		opts = append(opts, kgo.WithLogger(log))
+	}
+	if kgocompat.Read[bool](r, kgo.AllowAutoTopicCreation) {
+		opts = append(opts, kgo.AllowAutoTopicCreation())
+	}
+	if kgocompat.Read[bool](r, kgo.AlwaysRetryEOF) {
+		opts = append(opts, kgo.AlwaysRetryEOF())
+	}
+	if err := r.Err(); err != nil {
+		return nil, err
+	}
+	return opts, nil
 }
 
-// read appends to opts an option that copies the setting key of cl, if its type is T.
-func read[T any](cl *kgo.Client, opts *[]kgo.Opt, key any, build func(T) kgo.Opt) {
-	if v, ok := cl.OptValue(key).(T); ok {
-		*opts = append(*opts, build(v))
-	}
+// copyOf calls an option's function with the value that r has for it.
+func copyOf[T any](r *kgocompat.Reader, option func(T) kgo.Opt) kgo.Opt {
+	return option(kgocompat.Read[T](r, option))
 }
 
-// readSwitch is like read for an option without arguments, which it appends if cl has it enabled.
-func readSwitch(cl *kgo.Client, opts *[]kgo.Opt, key any, build func() kgo.Opt) {
-	if on, ok := cl.OptValue(key).(bool); ok && on {
-		*opts = append(*opts, build())
-	}
+func readSoftware(r *kgocompat.Reader) (name, version string) {
+	name = kgocompat.ReadAt[string](r, kgo.SoftwareNameAndVersion, 0)
+	version = kgocompat.ReadAt[string](r, kgo.SoftwareNameAndVersion, 1)
+	return name, version
 }
 
-// value returns a setting of cl, or fallback if its type is not T.
-func value[T any](cl *kgo.Client, key any, fallback T) T {
-	if v, ok := cl.OptValue(key).(T); ok {
-		return v
+// Settings returns the options that copy c's settings to another kgo client. The caller may append to them.
+func (c *Client) Settings() []kgo.Opt { return slices.Clip(c.settings) }
+
+// Values holds the values of kgo options that are needed after New, which could still return an error for them.
+// Each exported field is named after its option.
+type Values struct {
+	AllowAutoTopicCreation bool
+	BrokerMaxWriteBytes    int32
+	MetadataMaxAge         time.Duration
+	RetryBackoffFn         func(failures int) time.Duration
+	RetryTimeoutFn         func(key int16) time.Duration
+
+	ctx             context.Context // nil without kgo.WithContext
+	dial            wire.Dialer
+	seeds           []string
+	softwareName    string
+	softwareVersion string
+}
+
+// Values returns the values of c's options. The caller must not change them.
+func (c *Client) Values() *Values { return &c.values }
+
+func readValues(r *kgocompat.Reader) Values {
+	v := Values{
+		AllowAutoTopicCreation: kgocompat.Read[bool](r, kgo.AllowAutoTopicCreation),
+		BrokerMaxWriteBytes:    kgocompat.Read[int32](r, kgo.BrokerMaxWriteBytes),
+		MetadataMaxAge:         kgocompat.Read[time.Duration](r, kgo.MetadataMaxAge),
+		RetryBackoffFn:         kgocompat.Read[func(int) time.Duration](r, kgo.RetryBackoffFn),
+		RetryTimeoutFn:         kgocompat.Read[func(int16) time.Duration](r, kgo.RetryTimeoutFn),
+		ctx:                    kgocompat.Read[context.Context](r, kgo.WithContext),
+		dial:                   kgocompat.ReadDialer(r),
+		seeds:                  kgocompat.Read[[]string](r, kgo.SeedBrokers),
 	}
-	return fallback
+	v.softwareName, v.softwareVersion = readSoftware(r)
+	return v
 }
 
 // sharedMechanism hides the Close of a mechanism that several kgo clients use. Otherwise the
@@ -89,21 +119,21 @@ func shareMechanisms(ms []sasl.Mechanism) []sasl.Mechanism {
 	return shared
 }
 
-// capsOf returns the user's version caps and those of the lanes, nil if there are none. cl was
-// created with opts.
+// capsOf returns the user's version caps and those of the lanes, nil if there are none. r reads a
+// client that was created with opts.
 //
 // The default of kgo.MaxVersions does not count as the user's: it would rule out InitProducerId
 // v6 and v7. The lanes have the user's caps, or that default with those versions. Both get the
 // keys of the drafts.
-func capsOf(cl *kgo.Client, opts []kgo.Opt, drafts map[string]int16) (user, lanes *kversion.Versions) {
-	base := value[*kversion.Versions](cl, kgo.MaxVersions, nil)
+func capsOf(r *kgocompat.Reader, opts []kgo.Opt, drafts map[string]int16) (user, lanes *kversion.Versions) {
+	base := kgocompat.Read[*kversion.Versions](r, kgo.MaxVersions)
 	if base == nil {
 		return nil, nil
 	}
 	lanes = new(kversion.Versions)
 	base.EachMaxKeyVersion(lanes.SetMaxKeyVersion)
 	// kversion.Stable costs half as much as a whole kgo client.
-	if slices.ContainsFunc(opts, maySetMaxVersions) && !base.Equal(kversion.Stable()) {
+	if kgocompat.MayContain(opts, "kgo.MaxVersions") && !base.Equal(kversion.Stable()) {
 		user = base
 	} else {
 		lanes.SetMaxKeyVersion(keyInitProducerID, wire.MaxInitProducerIDVersion)
@@ -114,21 +144,13 @@ func capsOf(cl *kgo.Client, opts []kgo.Opt, drafts map[string]int16) (user, lane
 	return user, lanes
 }
 
-// maySetMaxVersions reports whether o is kgo.MaxVersions, or an option without a known name,
-// which may wrap it.
-func maySetMaxVersions(o kgo.Opt) bool {
-	name, ok := strings.CutPrefix(OptionName(o), "kgo.")
-	return !ok || name == "MaxVersions" || !token.IsExported(name)
-}
-
 // draftMaxVersion is effectively no cap: each request type limits its own version.
 const draftMaxVersion = 99
 
 // backoffOf returns the user's backoff, with a short first delay and a cap of one second,
 // because requests are retried until the context is done rather than a fixed number of
 // times.
-func backoffOf(cl *kgo.Client) func(streak int) time.Duration {
-	fn := value[func(int) time.Duration](cl, kgo.RetryBackoffFn, nil)
+func backoffOf(fn func(int) time.Duration) func(streak int) time.Duration {
 	return func(streak int) time.Duration {
 		d := maxBackoff
 		if fn != nil {

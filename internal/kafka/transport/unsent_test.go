@@ -181,7 +181,7 @@ func TestMechanismsAreClosedOnceAndByTheirOwner(t *testing.T) {
 	require.Zero(t, closed, "other lanes still use it")
 
 	// A client made from another one's settings does not own the mechanism.
-	other := e.client(func(o *transport.Options) { o.Kgo = transport.Settings(e.c.LookupClient()) })
+	other := e.client(func(o *transport.Options) { o.Kgo = e.c.Settings() })
 	require.NoError(t, other.Lane().Do(within(t), initCall("id")).Err)
 	other.Close()
 	require.Zero(t, closed)

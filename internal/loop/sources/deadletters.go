@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
@@ -48,7 +47,7 @@ const creationTime = 1500 * time.Millisecond
 // findOrCreate returns nil if a topic exists. It creates a missing topic only with kgo.AllowAutoTopicCreation, and if
 // the brokers allow that.
 func findOrCreate(ctx context.Context, tc *transport.Client, topic string) error {
-	mayCreate, _ := tc.OptValue(kgo.AllowAutoTopicCreation).(bool)
+	mayCreate := tc.Values().AllowAutoTopicCreation
 	began := time.Now()
 	for {
 		found, err := query.LookUpTopics(ctx, tc, []string{topic})

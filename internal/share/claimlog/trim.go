@@ -129,7 +129,7 @@ func (l *Log) write(ctx context.Context, value []byte) error {
 	if l.writer == nil {
 		// Duplicate checkpoints are harmless. With client metrics, Close would wait a second for a broker
 		// that is unreachable, and so outlast the consumer's.
-		w, err := kgo.NewClient(append(transport.Settings(l.tc.LookupClient()),
+		w, err := kgo.NewClient(append(l.tc.Settings(),
 			kgo.DisableIdempotentWrite(), kgo.DisableClientMetrics(), kgo.ProducerLinger(0), kgo.DefaultProduceTopic(l.topic))...)
 		if err != nil {
 			l.mu.Unlock()

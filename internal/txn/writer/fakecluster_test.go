@@ -134,11 +134,11 @@ func (c *fakeCluster) ReportRetry(r transport.Retry) {
 func (*fakeCluster) Done() <-chan struct{} { return nil }
 func (c *fakeCluster) Logger() kgo.Logger  { return kgo.BasicLogger(&c.log, kgo.LogLevelDebug, nil) }
 
-func (c *fakeCluster) OptValue(opt any) any {
-	if _, ok := opt.(func(int32) kgo.Opt); ok && c.maxWrite > 0 {
-		return c.maxWrite
+func (c *fakeCluster) Values() *transport.Values {
+	if c.maxWrite > 0 {
+		return &transport.Values{BrokerMaxWriteBytes: c.maxWrite}
 	}
-	return nil
+	return &transport.Values{BrokerMaxWriteBytes: 100 << 20} // kgo's default
 }
 
 // logLines are the lines that were logged.

@@ -2,12 +2,13 @@ package writer
 
 import (
 	"math"
-	"reflect"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 )
 
 // Options are the options that all users of a writer share. Start from DefaultOptions:
@@ -93,13 +94,13 @@ func (o *Options) sameCompressor(other *Options) bool {
 	if o.Compressor == nil || other.Compressor == nil {
 		return o.Compressor == nil && other.Compressor == nil
 	}
-	return reflect.TypeOf(o.Compressor).Comparable() && o.Compressor == other.Compressor
+	return kgocompat.IsComparable(o.Compressor) && o.Compressor == other.Compressor
 }
 
 // sameBatchMaxBytes compares the functions by code pointer and by one result, because all
 // closures created by kgo.ProducerBatchMaxBytes share their code.
 func (o *Options) sameBatchMaxBytes(other *Options) bool {
-	return reflect.ValueOf(o.BatchMaxBytes).Pointer() == reflect.ValueOf(other.BatchMaxBytes).Pointer() &&
+	return kgocompat.SameCode(o.BatchMaxBytes, other.BatchMaxBytes) &&
 		o.BatchMaxBytes("") == other.BatchMaxBytes("")
 }
 

@@ -54,7 +54,7 @@ func NewPreview(tc *transport.Client, transactionalID string, opts Options, sour
 		maxBatch:     largestBatch(tc, transactionalID),
 		partitioners: make(map[string]kgo.TopicPartitioner),
 	}
-	p.backoffFn, _ = tc.OptValue(kgo.RetryBackoffFn).(func(int) time.Duration)
+	p.backoffFn = tc.Values().RetryBackoffFn
 	return p
 }
 

@@ -52,7 +52,7 @@ func (ms *membership) startListing() <-chan struct{} {
 		defer close(done)
 		ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
 		defer cancel()
-		ends, _ := ms.listOwned(ctx, ms.isolationLevel(), request.Latest, func(*assignment) bool { return true })
+		ends, _ := ms.listOwned(ctx, ms.cfg.isolationLevel, request.Latest, func(*assignment) bool { return true })
 		result <- ends
 	}()
 	return done

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
@@ -62,9 +63,8 @@ func newFetchSizer(maxBufferedBytes int64) *fetchSizer {
 	}
 }
 
-// control takes over the limits of a client that has not fetched yet.
-func (s *fetchSizer) control(client *kgo.Client) {
-	minBytes, _ := client.OptValue(kgo.FetchMinBytes).(int32)
+// control takes over the limits of a client that has not fetched yet. minBytes is its kgo.FetchMinBytes.
+func (s *fetchSizer) control(client *kgo.Client, minBytes int32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.client = client
@@ -182,13 +182,12 @@ func (s *fetchSizer) resize() {
 // adoptApplicationLimits takes limits that the sizer has not set for the application's. Callbacks and hooks get the client,
 // and may call its UpdateFetchMaxBytes. s.mu is held.
 func (s *fetchSizer) adoptApplicationLimits() {
-	response, _ := s.client.OptValue(kgo.FetchMaxBytes).(int32)
-	part, _ := s.client.OptValue(kgo.FetchMaxPartitionBytes).(int32)
-	if int64(response) != s.limits.response {
-		s.most.response = int64(response)
+	current := readFetchLimits(kgocompat.NewReader(s.client)) // Config.ReadOpts has checked that this succeeds
+	if current.response != s.limits.response {
+		s.most.response = current.response
 	}
-	if int64(part) != s.limits.part {
-		s.most.part = int64(part)
+	if current.part != s.limits.part {
+		s.most.part = current.part
 	}
 }
 

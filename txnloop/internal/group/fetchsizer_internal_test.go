@@ -25,7 +25,7 @@ func withSizer(t *testing.T, test func(*testing.T, *fetchSizer), opts ...kgo.Opt
 		require.NoError(t, err)
 		defer cl.Close()
 		s := newFetchSizer(64 * mib)
-		s.control(cl)
+		s.control(cl, cl.OptValue(kgo.FetchMinBytes).(int32))
 		test(t, s)
 	})
 }

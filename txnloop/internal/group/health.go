@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
@@ -43,10 +42,9 @@ const noticeLinger = 5 * time.Second
 // reportNotice reports a failure that kgo keeps retrying. It does not fail the poll, whose backoff would delay
 // the records that still arrive. kgo announces no recovery, but repeats the notice after each MetadataMinAge.
 func (ms *membership) reportNotice(err error) {
-	interval, _ := ms.cl.OptValue(kgo.MetadataMinAge).(time.Duration)
 	ms.mu.Lock()
 	ms.notice = err
-	ms.noticeUntil = time.Now().Add(interval + noticeLinger)
+	ms.noticeUntil = time.Now().Add(ms.cfg.metadataMinAge + noticeLinger)
 	ms.mu.Unlock()
 	ms.report(scheduler.Failure{Op: "poll", Err: err})
 }
@@ -106,7 +104,7 @@ const opMissingTopics = "find topics"
 func (ms *membership) check() (_ scheduler.Failure, isUnreachable bool) {
 	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
 	defer cancel()
-	ms.fetchWatch.beginCheck(ms.fetchMaxWait())
+	ms.fetchWatch.beginCheck(ms.cfg.fetchMaxWait)
 	names := ms.cfg.Topics
 	if ms.cfg.IsRegex {
 		names = append([]string{}, ms.cl.GetConsumeTopics()...)
@@ -164,7 +162,7 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	var highs map[partitionKey]listed
 	var listing sync.WaitGroup // the lookups run concurrently, because a leader that does not respond uses up ctx
 	listing.Go(func() { highs, _ = ms.listOwned(ctx, request.ReadUncommitted, request.Latest, all) })
-	ends, err := ms.listOwned(ctx, ms.isolationLevel(), request.Latest, all)
+	ends, err := ms.listOwned(ctx, ms.cfg.isolationLevel, request.Latest, all)
 	listing.Wait()
 	var heldErr error
 	patience := max(sources.CheckTimeout, ms.longestFetchWait())
@@ -199,15 +197,10 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 // longestFetchWait is how long a healthy broker may take to return a record that it has. A new or resumed
 // partition waits for the fetch in flight, and the broker may hold the next one for FetchMinBytes.
 func (ms *membership) longestFetchWait() time.Duration {
-	if minBytes, _ := ms.cl.OptValue(kgo.FetchMinBytes).(int32); minBytes > 1 {
-		return 2 * ms.fetchMaxWait()
+	if ms.cfg.fetchMinBytes > 1 {
+		return 2 * ms.cfg.fetchMaxWait
 	}
-	return ms.fetchMaxWait()
-}
-
-func (ms *membership) fetchMaxWait() time.Duration {
-	maxWait, _ := ms.cl.OptValue(kgo.FetchMaxWait).(time.Duration)
-	return maxWait
+	return ms.cfg.fetchMaxWait
 }
 
 // heldLimit is how long one transaction of the input may hold back the fetches before that is

@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/request"
@@ -28,7 +27,7 @@ func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partiti
 	defer cancel()
 	all := make(map[partitionKey]listed)
 	for failures := 1; len(timestamps) > 0; failures++ {
-		found, err := ms.listOffsets(bounded, ms.isolationLevel(), timestamps)
+		found, err := ms.listOffsets(bounded, ms.cfg.isolationLevel, timestamps)
 		maps.Copy(all, found)
 		maps.DeleteFunc(timestamps, func(key partitionKey, t int64) bool {
 			_, ok := found[key]
@@ -46,15 +45,6 @@ func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partiti
 	}
 	return all, nil
 }
-
-func (ms *membership) isolationLevel() int8 {
-	level, _ := ms.cl.OptValue(kgo.FetchIsolationLevel).(int8)
-	return level
-}
-
-// maxTimestampVersion is the first version of ListOffsets that knows [request.MaxTimestamp]. In an earlier one, a broker
-// takes it for an ordinary time, and returns its oldest record without an error.
-const maxTimestampVersion = 7
 
 // listOffsets sends ListOffsets to the leaders. It returns what it has found, and one of the errors.
 func (ms *membership) listOffsets(ctx context.Context, isolationLevel int8, timestamps map[partitionKey]int64) (found map[partitionKey]listed, err error) {
@@ -77,7 +67,7 @@ func (ms *membership) listOffsets(ctx context.Context, isolationLevel int8, time
 		for _, t := range resp.Topics {
 			for _, p := range t.Partitions {
 				key := partitionKey{t.Topic, p.Partition}
-				isSupported := timestamps[key] != request.MaxTimestamp || resp.Version >= maxTimestampVersion
+				isSupported := timestamps[key] != request.MaxTimestamp || resp.Version >= request.MaxTimestampVersion
 				if p.ErrorCode != 0 {
 					err = partitionErr(t.Topic, p.Partition, kerr.ErrorForCode(p.ErrorCode))
 				} else if isSupported {

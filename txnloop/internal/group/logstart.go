@@ -5,8 +5,6 @@ import (
 	"fmt"
 	"math"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/offsetmeta"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
@@ -41,7 +39,7 @@ func (ms *membership) logStartsAmongGaps(ctx context.Context, metadata map[parti
 			timestamps[key] = request.Earliest
 		}
 	}
-	if len(timestamps) == 0 || ms.hasNoResetOffset() {
+	if len(timestamps) == 0 || ms.cfg.hasNoResetOffset {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, logEndTimeout)
@@ -54,13 +52,6 @@ func (ms *membership) logStartsAmongGaps(ctx context.Context, metadata map[parti
 		}
 	}
 	return starts
-}
-
-// hasNoResetOffset reports whether the user has set kgo.NoResetOffset. That is a flag of kgo.Offset without an
-// accessor. AtCommitted sets the flag and At keeps it, so the two offsets below are equal only if o has it.
-func (ms *membership) hasNoResetOffset() bool {
-	o, _ := ms.cl.OptValue(kgo.ConsumeResetOffset).(kgo.Offset)
-	return o.At(0) == o.AtCommitted().At(0)
 }
 
 // skipToLogStarts moves new assignments to where kgo will begin, and reports the deleted gaps.
@@ -111,8 +102,8 @@ func (a *assignment) mayHideReset() bool { return a.noResetUpTo >= 0 && !a.isInK
 // that have had records to fetch since the last check, and says for each whether its records are overdue. If those of
 // a partition are overdue although its position is not known to be deleted, checkLogStarts returns an error.
 func (ms *membership) checkLogStarts(ctx context.Context, waiting map[*assignment]bool) (err error) {
-	mayOverride := !ms.hasNoResetOffset()
-	starts, _ := ms.listOwned(ctx, ms.isolationLevel(), request.Earliest, func(a *assignment) bool {
+	mayOverride := !ms.cfg.hasNoResetOffset
+	starts, _ := ms.listOwned(ctx, ms.cfg.isolationLevel, request.Earliest, func(a *assignment) bool {
 		isOverdue, isWaiting := waiting[a]
 		mayBeReset := isWaiting && a.mayHideReset()
 		mayNeedOverride := mayBeReset || a.awaitsFirstTurn()

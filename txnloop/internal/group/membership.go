@@ -85,14 +85,12 @@ func (s *Source) newMembership(ctx context.Context) (*membership, error) {
 		return nil, err
 	}
 	defer close(ms.ready)
-	instanceID, _ := cl.OptValue(kgo.InstanceID).(string)
-	balancers, _ := cl.OptValue(kgo.Balancers).([]kgo.GroupBalancer)
-	ms.sizer.control(cl)
+	ms.sizer.control(cl, s.cfg.fetchMinBytes)
 	s.update(func() {
 		ms.cl = cl
 		ms.closeClient = closeClient
-		ms.owned.isStatic = instanceID != ""
-		ms.owned.hasEagerBalancer = slices.ContainsFunc(balancers, func(b kgo.GroupBalancer) bool { return !b.IsCooperative() })
+		ms.owned.isStatic = s.cfg.isStatic
+		ms.owned.hasEagerBalancer = s.cfg.hasEagerBalancer
 		s.current = ms
 	})
 	return ms, nil

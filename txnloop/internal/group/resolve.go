@@ -2,12 +2,12 @@ package group
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/member"
@@ -33,23 +33,16 @@ type startOffset struct {
 // hasStartTime reports whether the position has to be looked up by time.
 func (o startOffset) hasStartTime() bool { return o.at == atLookback || o.isTime && o.at >= 0 }
 
-// startOffsetOf returns the content of o. It uses the JSON form, in which kgo exposes the fields that have no accessor.
+// startOffsetOf returns the content of o. Config.ReadOpts has checked that it can be read.
 func startOffsetOf(o kgo.Offset) startOffset {
-	var fields struct {
-		Relative int64
-		Lookback string
-	}
-	if text, err := o.MarshalJSON(); err == nil {
-		_ = json.Unmarshal(text, &fields)
-	}
+	fields := kgocompat.FieldsOf(o)
 	at := o.EpochOffset()
-	lookback, _ := time.ParseDuration(fields.Lookback)
 	return startOffset{
 		at:       at.Offset,
 		relative: fields.Relative,
 		epoch:    at.Epoch,
-		isTime:   o != o.Relative(fields.Relative), // Relative clears the flag for a time
-		lookback: lookback,
+		isTime:   fields.IsTime,
+		lookback: fields.Lookback,
 	}
 }
 

@@ -32,6 +32,7 @@ type Offsets = map[string]map[int32]kgo.Offset
 // Config says how a consumer group is read.
 type Config struct {
 	Callbacks
+	settings // set by ReadOpts
 
 	Client *netclient.Client
 	Group  string

@@ -1,4 +1,4 @@
-package transport
+package kgocompat
 
 import (
 	"testing"
@@ -16,12 +16,12 @@ func (b *bystander) OnClientClosed(*kgo.Client)       { b.calls++ }
 func (b *bystander) Log(kgo.LogLevel, string, ...any) { b.calls++ }
 func (*bystander) Level() kgo.LogLevel                { return kgo.LogLevelDebug }
 
-// peek relies on kgo to call OnNewClient in order, and before it starts a goroutine. The bubble fails
+// Peek relies on kgo to call OnNewClient in order, and before it starts a goroutine. The bubble fails
 // if one remains.
 func TestPeekLeavesNoTraceOfItsClient(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		user := new(bystander)
-		hooks, err := peek[[]kgo.Hook]([]kgo.Opt{kgo.WithHooks(user), kgo.WithLogger(user)}, kgo.WithHooks)
+		hooks, err := Peek[[]kgo.Hook]([]kgo.Opt{kgo.WithHooks(user), kgo.WithLogger(user)}, kgo.WithHooks)
 		require.NoError(t, err)
 		require.Len(t, hooks, 2)
 		require.True(t, isPeeker(hooks[0]))

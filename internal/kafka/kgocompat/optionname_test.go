@@ -1,4 +1,4 @@
-package transport_test
+package kgocompat_test
 
 import (
 	"testing"
@@ -6,11 +6,11 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 )
 
-// OptionName relies on how kgo builds its options. If that changes, options that the library must find, such as
-// hooks and seeds, would silently pass for others.
+// OptionName relies on how kgo builds its options. If that changes, messages name only an option's type,
+// and loops and views reject kgo's options.
 func TestKgoOptionsAreNamedAfterTheirFunctions(t *testing.T) {
 	for name, opt := range map[string]kgo.Opt{
 		"SeedBrokers":            kgo.SeedBrokers("broker:9092"),
@@ -24,6 +24,6 @@ func TestKgoOptionsAreNamedAfterTheirFunctions(t *testing.T) {
 		"InstanceID":             kgo.InstanceID("id"),
 		"OnPartitionsRevoked":    kgo.OnPartitionsRevoked(nil),
 	} {
-		require.Equal(t, "kgo."+name, transport.OptionName(opt))
+		require.Equal(t, "kgo."+name, kgocompat.OptionName(opt))
 	}
 }
