@@ -24,7 +24,10 @@ func eachSeed(t *testing.T, all uint64, kind clusterKind, test func(*world)) {
 	first, count := testkit.Seeds(t, all)
 	for seed := first; seed < first+count; seed++ {
 		t.Run(fmt.Sprint("KTXN_SEED=", seed), func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) { test(newWorld(t, seed, kind)) })
+			synctest.Test(t, func(t *testing.T) {
+				checkLeaks(t)
+				test(newWorld(t, seed, kind))
+			})
 		})
 	}
 }
