@@ -136,8 +136,7 @@ func TestSlowClusterCausesNoAbortAndNoWarning(t *testing.T) {
 		pub, err := publisher.New(k.Client(kgo.WithLogger(&k.log), kgo.WithHooks(&attempts)), prefix)
 		require.NoError(k, err)
 		defer pub.Close(context.Background())
-		// This can take minutes: the lookups of the pool's IDs queue up, exceed their time limit, and are repeated.
-		require.NoError(k, pub.Initialize(k.Within(time.Hour)))
+		require.NoError(k, pub.Initialize(k.Ctx()))
 		var callers errgroup.Group
 		for caller := range 50 {
 			callers.Go(func() (err error) {

@@ -82,6 +82,10 @@ type Call struct {
 	// it only for identical, read-only requests. A shared response is always newer than the
 	// attempt that receives it, and must not be modified.
 	SharedAs string
+	// NewShared, if set, lets calls with the same SharedAs differ in the transactional ID or group of their Target. It
+	// returns the request for all of those IDs, so Code must find the call's own in the response. MaxVersion,
+	// MinVersion and WriteOnce do not apply to that request.
+	NewShared func(ids []string) kmsg.Request
 	// Route, if set, is called before each attempt with the target's broker, and returns the broker that gets the
 	// attempt. It may send requests that must reach the same broker first.
 	Route func(ctx context.Context, node int32) int32

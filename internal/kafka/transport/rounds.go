@@ -3,6 +3,7 @@ package transport
 import (
 	"cmp"
 	"context"
+	"slices"
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -24,6 +25,16 @@ type item struct {
 
 func (a item) compare(b item) int {
 	return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.partition, b.partition))
+}
+
+// distinctNames returns the names of items, sorted and without duplicates.
+func distinctNames(items []item) []string {
+	names := make([]string, len(items))
+	for i, it := range items {
+		names[i] = it.name
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
 }
 
 // round is one request. result and err may be read once done is closed.

@@ -229,7 +229,7 @@ type exchange struct {
 	resp kmsg.Response
 }
 
-// sendOrShare sends req or waits for another call's identical request. It returns the
+// sendOrShare sends req or waits for a request that several calls share. It returns the
 // request that was sent.
 func (r *run) sendOrShare(ctx context.Context, req wire.Tracked) (wire.Tracked, kmsg.Response, error) {
 	cl, err := r.lazy.client()
@@ -244,9 +244,15 @@ func (r *run) sendOrShare(ctx context.Context, req wire.Tracked) (wire.Tracked, 
 		resp, err := r.send(ctx, to, req)
 		return req, resp, err
 	}
-	x, err := r.l.c.shared.share(ctx, r.l.c, sharedKey{r.res.Node, r.call.SharedAs}, func(ctx context.Context, _ sharedKey) (exchange, error) {
-		resp, err := wire.Send(ctx, to, req)
-		return exchange{req, resp}, err
+	key := sharedKey{r.res.Node, r.call.SharedAs}
+	newShared := r.call.NewShared // capturing r would move every run to the heap
+	x, err := r.l.c.shared.batch(ctx, r.l.c, key, item{name: r.call.Target.id}, func(ctx context.Context, _ sharedKey, ids []item) (exchange, error) {
+		sent := req
+		if newShared != nil {
+			sent = wire.Track(newShared(distinctNames(ids)))
+		}
+		resp, err := wire.Send(ctx, to, sent)
+		return exchange{sent, resp}, err
 	})
 	switch {
 	case x.req != nil:

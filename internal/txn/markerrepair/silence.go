@@ -8,9 +8,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
@@ -93,7 +95,7 @@ func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnSta
 			break
 		}
 		bounded, cancel := context.WithTimeout(ctx, checkLimit)
-		st, err := coordinator.Describe(bounded, l.w.tc.Lookup(), l.id)
+		st, err := l.describeShared(bounded)
 		cancel()
 		if ctx.Err() != nil || isFinal(err) {
 			silent.recordCheck(false)
@@ -110,6 +112,30 @@ func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnSta
 		}
 	}
 	return txnState{}, false
+}
+
+// describeShared returns the ID's state. Concurrent calls for one coordinator share a request, which is sent after
+// they all began. That prevents this sequence:
+//
+//  1. A pool takes over 32 IDs, and sends a request for each on the lookup lane's one connection.
+//  2. The broker needs 700 ms for each, so all but five exceed checkLimit. Their retries queue behind them.
+//  3. The broker responds on other connections, so it seems to ignore the checks, and the IDs continue without.
+//
+// A longer checkLimit would only help pools up to some size, and would delay every ID if a broker does ignore the
+// request. transport.Client.DescribeBatched would not help new IDs, since it yields no errors.
+func (l *ledger) describeShared(ctx context.Context) (txnState, error) {
+	call := query.DescribeTransactionCall(transport.TxnCoordinator(l.id), l.id)
+	call.SharedAs = "transactions"
+	call.NewShared = func(ids []string) kmsg.Request { return request.DescribeTransactions(ids...) }
+	call.Code = func(resp kmsg.Response) (int16, string) {
+		for _, st := range resp.(*kmsg.DescribeTransactionsResponse).TransactionStates {
+			if st.TransactionalID == l.id {
+				return st.ErrorCode, ""
+			}
+		}
+		return 0, ""
+	}
+	return coordinator.ReadDescribed(l.w.tc.Lookup().Do(ctx, call), l.id)
 }
 
 // warnUnchecked logs that the ID continues without a check. where holds further keys and values for the log.
