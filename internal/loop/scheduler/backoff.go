@@ -42,7 +42,7 @@ func (s *Scheduler[R]) backOff(t *throttle, first time.Duration, began uint64) t
 }
 
 // isBackingOff reports whether t's backoff has not ended yet. If so, it arranges for a Tick at its end.
-func (s *Scheduler[R]) isBackingOff(t *throttle) bool { return !s.clock.hasCome(t.until) }
+func (s *Scheduler[R]) isBackingOff(t *throttle) bool { return !s.clock.dueOrWake(t.until) }
 
 // brakes slow down calls after failures, until the next success.
 //

@@ -67,7 +67,7 @@ func (b *batchWait) dropCohortsBefore(seq uint64) {
 // isOver reports whether the oldest fresh record, given by its seq, has waited for limit. If not, it arranges for a Tick.
 func (b *batchWait) isOver(oldest uint64, limit time.Duration, clock *clock) bool {
 	hasNoCohort := len(b.cohorts) == 0 || oldest < b.cohorts[0].first
-	return hasNoCohort || clock.hasCome(b.cohorts[0].at.Add(limit))
+	return hasNoCohort || clock.dueOrWake(b.cohorts[0].at.Add(limit))
 }
 
 func (b *batchWait) setWaiting(isWaiting bool, missing int) {
@@ -140,7 +140,7 @@ func (s *Scheduler[R]) endsBatchEarly() bool {
 	if isDraining || staysFull || s.batch.followsAbort {
 		return true
 	}
-	return !s.batch.locksEndAt.IsZero() && s.clock.hasCome(s.batch.locksEndAt)
+	return !s.batch.locksEndAt.IsZero() && s.clock.dueOrWake(s.batch.locksEndAt)
 }
 
 // flushBatch lets a drain that has just begun run the records that have been waiting for a full call.

@@ -25,7 +25,7 @@ func (s *Scheduler[R]) canStartCall() bool {
 	if isHalted || isBusy {
 		return false
 	}
-	if !s.clock.hasCome(s.destination.backoff.until) || !s.policy.mayStartCall() {
+	if !s.clock.dueOrWake(s.destination.backoff.until) || !s.policy.mayStartCall() {
 		return false
 	}
 	if !s.cfg.isSerial() {

@@ -16,17 +16,22 @@ func (c *clock) nextSeq() uint64 {
 	return c.seq
 }
 
-// hasCome reports whether it is t or later. If not, it arranges for a Tick at t.
-func (c *clock) hasCome(t time.Time) bool {
-	if !t.After(c.now) {
-		return true
-	}
-	c.wakeAt = sooner(c.wakeAt, t)
-	return false
-}
+// hasCome reports whether it is t or later.
+func (c *clock) hasCome(t time.Time) bool { return !t.After(c.now) }
 
 // wakeBy arranges for a Tick at t, if t is in the future.
-func (c *clock) wakeBy(t time.Time) { c.hasCome(t) }
+func (c *clock) wakeBy(t time.Time) {
+	if !c.hasCome(t) {
+		c.wakeAt = sooner(c.wakeAt, t)
+	}
+}
+
+// dueOrWake is how a decision waits for t. It returns true if t has come. Otherwise it arranges for a Tick
+// at t, at which the decision is made again. With hasCome alone, a scheduler that gets no event would sleep past t.
+func (c *clock) dueOrWake(t time.Time) bool {
+	c.wakeBy(t)
+	return c.hasCome(t)
+}
 
 // cancelWake forgets the requested Tick. Each step requests those again that it still needs.
 func (c *clock) cancelWake() { c.wakeAt = time.Time{} }

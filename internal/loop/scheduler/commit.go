@@ -58,7 +58,7 @@ func (s *Scheduler[R]) mayCommit() bool {
 	if s.rebalance.isFrozen {
 		return false
 	}
-	return s.shutdown.isActive || s.clock.hasCome(s.destination.backoff.until)
+	return s.shutdown.isActive || s.clock.dueOrWake(s.destination.backoff.until)
 }
 
 // wantsCommit reports whether a commit is due, or a call waits for a transaction of its own, or the member is idle.

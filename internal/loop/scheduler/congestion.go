@@ -94,7 +94,7 @@ func (s *Scheduler[R]) checkCongestion() {
 		s.congestion.stopChecking()
 	case !isScheduled:
 		s.congestion.beginInterval(&s.clock, isIdle)
-	case s.clock.hasCome(s.congestion.checkAt):
+	case s.clock.dueOrWake(s.congestion.checkAt):
 		s.measureCongestion()
 		s.congestion.beginInterval(&s.clock, isIdle)
 	}

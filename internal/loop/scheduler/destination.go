@@ -92,7 +92,7 @@ func (s *Scheduler[R]) watchOperation() {
 	if s.destination.operation == opNone || s.cfg.StallAfter == 0 {
 		return
 	}
-	for s.clock.hasCome(s.destination.nextStallAt(s.cfg.StallAfter)) {
+	for s.clock.dueOrWake(s.destination.nextStallAt(s.cfg.StallAfter)) {
 		s.destination.noteStall()
 		s.report(Failure{Op: "commit", Records: s.destination.commit.records(), Err: s.stallErr(s.clock.now)})
 	}

@@ -58,7 +58,7 @@
 // partition, such as partition.quota. The methods of Scheduler connect the parts, and move records and calls
 // through their states. Start reading at Scheduler.decide, which lists the decisions of one step.
 //
-// One kind of test has a side effect: clock.hasCome requests a [Tick] for a time that has not come. So a
+// A decision waits for a time with clock.dueOrWake, which requests a [Tick] if the time has not come. So a
 // condition that calls it, directly or not, must stay behind the conditions that make the wait pointless.
 //
 // # Words

@@ -99,10 +99,10 @@ func (s *Scheduler[R]) closesGap(r *Record[R]) bool {
 	if r.seq >= r.partition.drainUpTo || !s.maySucceedSoon(r) {
 		return false
 	}
-	if s.pause.isActive && s.clock.hasCome(s.pause.drainUntil) {
+	if s.pause.isActive && s.clock.dueOrWake(s.pause.drainUntil) {
 		return false
 	}
-	isOutOfTime := s.isGivingUp(r.partition) && s.clock.hasCome(s.drainUntil)
+	isOutOfTime := s.isGivingUp(r.partition) && s.clock.dueOrWake(s.drainUntil)
 	return !isOutOfTime
 }
 

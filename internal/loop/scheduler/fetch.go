@@ -91,7 +91,7 @@ func (s *Scheduler[R]) mayFetch() bool {
 	if s.wantsNoRecords() || s.rebalance.isSuspended {
 		return false
 	}
-	return s.policy.freeBytes() > 0 && s.clock.hasCome(s.fetch.backoff.until)
+	return s.policy.freeBytes() > 0 && s.clock.dueOrWake(s.fetch.backoff.until)
 }
 
 func (s *Scheduler[R]) startFetch(f Fetch) {

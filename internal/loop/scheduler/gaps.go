@@ -25,12 +25,12 @@ func (g *gaps) noteFull() { g.isFull = true }
 
 func (g *gaps) setOverflows(overflows bool) { g.overflows = overflows }
 
-// noteTaken records that a commit takes some of a partition's processed records, out of the candidates that the order of
-// keys and the tags allow.
+// noteTaken records how much of a partition a commit takes. allProcessed counts the partition's processed records,
+// candidates those of them that the order of keys and the tags allow in the commit, and taken those that also fit.
 func (g *gaps) noteTaken(taken, candidates, allProcessed int) {
-	haveSomeNotFit := taken < candidates
+	isOutOfRoom := taken < candidates // the ranges of the other candidates do not fit in the offset's metadata
 	areAllHeld := taken == 0 && allProcessed > 0
-	g.isFull = haveSomeNotFit || areAllHeld
+	g.isFull = isOutOfRoom || areAllHeld
 	g.hasResults = taken > 0 && taken < allProcessed
 }
 
@@ -118,6 +118,7 @@ func (s *Scheduler[R]) takePastGaps() (calls []*Call[R]) {
 func (s *Scheduler[R]) appendCommittable(calls []*Call[R], p *partition[R], tag *retry[R]) []*Call[R] {
 	candidates, prefix, allProcessed := p.commitCandidates(tag)
 	n := len(candidates)
+	// The prefix needs no range, so it always fits. Halve the rest until its ranges fit too.
 	for n > prefix && !s.fitsPastGaps(p, candidates[:n]) {
 		n = (prefix + n) / 2
 	}
@@ -156,7 +157,8 @@ func (p *partition[R]) commitCandidates(tag *retry[R]) (candidates []*Record[R],
 	return candidates, prefix, allProcessed
 }
 
-// fitsPastGaps reports whether the source could store p's progress with these processed records.
+// fitsPastGaps reports whether the source could store p's progress if a commit took recs, which are
+// processed records in the order of p's list.
 func (s *Scheduler[R]) fitsPastGaps(p *partition[R], recs []*Record[R]) bool {
 	if len(recs) == 1 && s.followsNoRecord(recs[0]) {
 		return true
@@ -164,27 +166,26 @@ func (s *Scheduler[R]) fitsPastGaps(p *partition[R], recs []*Record[R]) bool {
 	if p.isOutOfOrder() {
 		return false
 	}
-	for _, r := range recs {
-		r.state = committing
-	}
-	p.lastInTxn = recs[len(recs)-1]
-	o := p.progressPastGaps()
-	for _, r := range recs {
-		r.state = processed
-	}
-	p.lastInTxn = nil
-	return s.cfg.FitsGaps(o)
+	last := recs[len(recs)-1]
+	return s.cfg.FitsGaps(p.progressPastGaps(last, recs))
 }
 
-// progressPastGaps returns what to commit for the records in the state committing, of which lastInTxn
-// is the last. A range reaches from gap to gap, so that markers and compacted offsets do not divide it.
-func (p *partition[R]) progressPastGaps() Offset {
+// progressPastGaps returns the offset and ranges to store for a commit whose last record is last. The commit has the
+// records in the state committing, and the proposed ones, which must be in the order of p's list.
+// A range reaches from gap to gap, so that markers and compacted offsets do not divide it.
+func (p *partition[R]) progressPastGaps(last *Record[R], proposed []*Record[R]) Offset {
 	o := Offset{Partition: p.id, Position: p.next}
 	added := Finished{LeaderEpoch: -1}
 	var gap *Record[R] // the latest record that the commit leaves out
-	for r := p.head; r != nil && (gap == nil || r.seq <= p.lastInTxn.seq); r = r.next {
+	for r := p.head; r != nil && (gap == nil || r.seq <= last.seq); r = r.next {
+		isProposed := r.isFirstOf(proposed)
+		if isProposed {
+			proposed = proposed[1:]
+		}
+		isGap := r.state != committing && !isProposed
+		isBeforeGap := r.next != nil && r.next.state != committing && !r.next.isFirstOf(proposed)
 		switch {
-		case r.state != committing:
+		case isGap:
 			if gap == nil {
 				// The record before it may be gone. With an older epoch than that record's, the next owner
 				// would see a truncation.
@@ -194,13 +195,15 @@ func (p *partition[R]) progressPastGaps() Offset {
 		case gap == nil: // the offset itself covers r
 		case r.next == nil:
 			added = Finished{append(added.Ranges, Range{gap.Offset + 1, p.next.Offset}), r.LeaderEpoch}
-		case r.next.state != committing:
+		case isBeforeGap:
 			added = Finished{append(added.Ranges, Range{gap.Offset + 1, r.next.Offset}), r.LeaderEpoch}
 		}
 	}
 	o.Finished = p.gaps.finished.with(added).Within(o.Position.Offset, math.MaxInt64)
 	return o
 }
+
+func (r *Record[R]) isFirstOf(recs []*Record[R]) bool { return len(recs) > 0 && recs[0] == r }
 
 const opGaps = "close gaps"
 

@@ -67,7 +67,7 @@ const longPause = 2 * time.Second
 // known only here.
 func (s *Scheduler[R]) releaseIfPaused() {
 	isPausedWithLocks := s.pause.isActive && !s.shutdown.isActive // a shutdown releases all records
-	if !isPausedWithLocks || !s.clock.hasCome(s.pause.since.Add(longPause)) {
+	if !isPausedWithLocks || !s.clock.dueOrWake(s.pause.since.Add(longPause)) {
 		return
 	}
 	// A canceled fetch may not have reached the source yet, and would undo ReleaseUnpolled.

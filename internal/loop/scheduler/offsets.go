@@ -24,7 +24,7 @@ func (r *refresh) setPending(isPending bool) { r.isPending = isPending }
 
 // beginIfDue makes a refresh pending once per refreshInterval.
 func (r *refresh) beginIfDue(clock *clock) {
-	if clock.hasCome(r.dueAt) {
+	if clock.dueOrWake(r.dueAt) {
 		r.isPending = true
 		r.dueAt = clock.now.Add(refreshInterval)
 		clock.wakeBy(r.dueAt)
@@ -89,7 +89,7 @@ func (s *Scheduler[R]) progress(p *partition[R]) Offset {
 	mayHaveRanges := s.cfg.FitsGaps != nil || len(p.gaps.finished.Ranges) > 0
 	switch {
 	case last != nil && mayHaveRanges:
-		return p.progressPastGaps()
+		return p.progressPastGaps(last, nil)
 	case last == p.tail: // past any markers, or the group's lag would never be 0
 		return p.offsetAt(p.next)
 	case last != nil:

@@ -127,7 +127,7 @@ func (s *Scheduler[R]) followsNoRecord(r *Record[R]) bool {
 // needs the waiting call's place to start. The time limit is for a handler that holds a lock which the overdrawn call needs.
 func (s *Scheduler[R]) mayWaitForRoom(c *Call[R]) bool {
 	isBlocked := !c.Probe && !s.isCommittable(c) && c.records[0].partition.head.state == queued
-	return !isBlocked && !s.clock.hasCome(c.Began.Add(s.cfg.CallTimeout/4*3))
+	return !isBlocked && !s.clock.dueOrWake(c.Began.Add(s.cfg.CallTimeout/4*3))
 }
 
 // followsWaitForRoom reports whether the call of an earlier record of r's partition waits for room. r must not start then,

@@ -106,7 +106,7 @@ func (s *Scheduler[R]) isCommitDue() bool {
 	if isFull || isDrainWaiting {
 		return true
 	}
-	return s.clock.hasCome(s.pending.commitAt) && s.spacingAllowsCommit()
+	return s.clock.dueOrWake(s.pending.commitAt) && s.spacingAllowsCommit()
 }
 
 // fullBytes is the size at which a transaction is committed early. Larger ones spread the round trips
@@ -125,5 +125,5 @@ func (s *Scheduler[R]) isIdle() bool {
 		return false
 	}
 	waitsForConcurrentCalls := len(s.calls.running) > 0 && s.pending.idleAt.IsZero()
-	return !waitsForConcurrentCalls && s.clock.hasCome(s.pending.idleAt)
+	return !waitsForConcurrentCalls && s.clock.dueOrWake(s.pending.idleAt)
 }

@@ -111,7 +111,7 @@ func (s *Scheduler[R]) firstRunnable(p *partition[R], id queueID) *Record[R] {
 		switch {
 		case !s.mayRun(r):
 			s.park(r)
-		case id == delayed && honorsBackoffs && !s.clock.hasCome(r.retry.due):
+		case id == delayed && honorsBackoffs && !s.clock.dueOrWake(r.retry.due):
 			return nil
 		case id == fresh && s.followsWaitForRoom(r):
 			return nil

@@ -50,7 +50,7 @@ func (s *Scheduler[R]) finishStop() {
 	if !s.shutdown.isActive {
 		return
 	}
-	waitsForCalls := len(s.calls.running) > 0 && !s.clock.hasCome(s.shutdown.stuckAt)
+	waitsForCalls := len(s.calls.running) > 0 && !s.clock.dueOrWake(s.shutdown.stuckAt)
 	waitsForDestination := len(s.pending.calls) > 0 || len(s.releases.waiting) > 0
 	if waitsForCalls || waitsForDestination || !s.isDrained(s.partitions) {
 		return

@@ -81,7 +81,7 @@ func (s *Scheduler[R]) keepsFailing(p *partition[R]) bool {
 	}
 	for r := p.head; r != nil; r = r.next {
 		if r.retry != nil {
-			return s.isFullOfPostponed(p) || s.clock.hasCome(r.retry.since.Add(congestedAfter))
+			return s.isFullOfPostponed(p) || s.clock.dueOrWake(r.retry.since.Add(congestedAfter))
 		}
 	}
 	return false

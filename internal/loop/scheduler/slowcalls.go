@@ -95,7 +95,7 @@ func (t *turns[R]) isMuchQuicker(p *partition[R]) bool {
 // failed. Otherwise a slow call would follow each step that gets the healthy partitions out of it.
 func (t *turns[R]) waitsForBisection(p *partition[R], clock *clock) bool {
 	mayBeSlow := t.slow.took > 0 && t.hasBacklog(p)
-	if !mayBeSlow || clock.hasCome(t.slow.bisectUntil) {
+	if !mayBeSlow || clock.dueOrWake(t.slow.bisectUntil) {
 		return false
 	}
 	return slices.ContainsFunc(t.lines[split], func(other ticket[R]) bool { return !t.hasBacklog(other.partition) })

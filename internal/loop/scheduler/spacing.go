@@ -99,7 +99,7 @@ func (sp *spacing[R]) endWaiver() { sp.isWaived = false }
 func (s *Scheduler[R]) spacingAllowsCommit() bool {
 	sp := &s.spacing
 	writesNothing := sp.waiting == 0
-	return writesNothing || sp.isWaived || s.clock.hasCome(s.markersEarnedAt()) || s.waitsForBuffer()
+	return writesNothing || sp.isWaived || s.clock.dueOrWake(s.markersEarnedAt()) || s.waitsForBuffer()
 }
 
 // markersEarnedAt returns when each partition with waiting table writes has a marker.

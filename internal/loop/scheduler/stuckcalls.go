@@ -17,14 +17,14 @@ func (s *Scheduler[R]) overdueAt(c *Call[R]) time.Time {
 // watchCalls deals with calls that ignore their context: it reports them, expels them, and abandons them in a shutdown.
 func (s *Scheduler[R]) watchCalls() {
 	mayAbandon := s.shutdown.isActive && s.cfg.ErrStuck != nil && len(s.calls.running) > 0
-	if mayAbandon && s.clock.hasCome(s.shutdown.stuckAt) {
+	if mayAbandon && s.clock.dueOrWake(s.shutdown.stuckAt) {
 		s.abandonCalls()
 	}
 	if s.cfg.CallTimeout == 0 {
 		return
 	}
 	for _, c := range s.calls.running {
-		if !s.clock.hasCome(s.overdueAt(c)) {
+		if !s.clock.dueOrWake(s.overdueAt(c)) {
 			break
 		}
 		if !c.overdue {
@@ -37,7 +37,7 @@ func (s *Scheduler[R]) watchCalls() {
 
 // isStuck reports whether a call has run for so long that it may be expelled.
 func (s *Scheduler[R]) isStuck(c *Call[R]) bool {
-	return s.clock.hasCome(c.Began.Add(s.cfg.CallTimeout + ExpelAfter))
+	return s.clock.dueOrWake(c.Began.Add(s.cfg.CallTimeout + ExpelAfter))
 }
 
 func (s *Scheduler[R]) overdueErr(c *Call[R]) error {

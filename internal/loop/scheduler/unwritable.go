@@ -110,7 +110,7 @@ func (s *Scheduler[R]) endIfDue() {
 	if s.unwritables.ending == nil {
 		return
 	}
-	isOutOfTime := s.shutdown.isActive || s.clock.hasCome(s.unwritables.endBy)
+	isOutOfTime := s.shutdown.isActive || s.clock.dueOrWake(s.unwritables.endBy)
 	if !isOutOfTime {
 		if s.fetch.isRunning {
 			return

@@ -157,7 +157,7 @@ func init() {
 	register(
 		tableMutant("table/commits-whenever-it-is-idle", spacedTest, schedulerDir+"commit.go", "s.isIdle() && s.spacingAllowsCommit()", "s.isIdle()"),
 		tableMutant("table/commits-whenever-a-call-is-due", spacedTest, schedulerDir+"pending.go",
-			"s.clock.hasCome(s.pending.commitAt) && s.spacingAllowsCommit()", "s.clock.hasCome(s.pending.commitAt)"),
+			"s.clock.dueOrWake(s.pending.commitAt) && s.spacingAllowsCommit()", "s.clock.dueOrWake(s.pending.commitAt)"),
 		tableMutant("table/spaces-commits-that-write-nothing", spacedTest, "txnloop/invocation.go", "written > 0", "written >= 0"),
 		tableMutant("table/spacing-saves-no-markers", savingTest, spacing, "min(saved, markerSavingTime)", "min(saved, 0)"),
 		tableMutant("table/spacing-saves-without-a-limit", savingTest, spacing, "min(saved, markerSavingTime)", "min(saved, time.Hour)"),
