@@ -13,17 +13,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/wire"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txntest"
 )
 
 // worker copies records of a share group in transactions.
 type worker struct {
-	rng *rand.Rand
-	s   *sharer
-	r   *raw
-	o   owner
-	v   int16
+	rng      *rand.Rand
+	member   *sharer // fetches and acknowledges the input
+	producer *raw    // writes the copies and ends the transactions
+	identity owner   // the current producer ID and epoch
+	isTV2    bool
 	// sequence counts what the identity has produced.
 	sequence int32
 }
@@ -31,47 +32,61 @@ type worker struct {
 // step copies a fetch of records in a transaction, or fails in one of many ways.
 func (w *worker) step(t *testing.T) {
 	t.Helper()
-	resp := w.s.tryFetch(w.s.next, func(req *kmsg.ShareFetchRequest) {
-		req.MaxRecords, req.ShareAcquireMode, req.MaxWaitMillis = int32(1+w.rng.IntN(20)), 1, 50
+	resp := w.member.tryFetch(w.member.next, func(req *kmsg.ShareFetchRequest) {
+		req.MaxRecords = int32(1 + w.rng.IntN(20))
+		req.ShareAcquireMode = 1 // MaxRecords is a strict limit
+		req.MaxWaitMillis = 50
 	})
 	if resp.ErrorCode == sessionNotFound {
-		w.s.next = 0
+		w.member.next = 0
 		return
 	}
 	require.Zero(t, resp.ErrorCode)
-	w.s.next++
-	all := acquired(resp)
-	if len(all) == 0 {
+	w.member.next++
+	spans := acquired(resp)
+	if len(spans) == 0 {
 		return
 	}
 	if w.rng.IntN(10) == 0 {
-		w.drop() // while holding records, so staging will fail
+		w.reconnect() // while holding records, so staging will fail
 	}
 	var topics []kmsg.ShareAcknowledgeRequestTopic
-	for _, g := range all {
-		for offset := g.first; offset <= g.last; offset++ {
-			if !w.write(t, fmt.Sprintf("%d/%d", g.partition, offset)) {
+	for _, span := range spans {
+		for offset := span.first; offset <= span.last; offset++ {
+			if !w.write(t, fmt.Sprintf("%d/%d", span.partition, offset)) {
 				w.end(t, false)
 				return
 			}
 		}
-		topics = append(topics, w.s.acksOf(g.partition, ack{g.first, g.last, []int8{accept}}))
+		topics = append(topics, w.member.acksOf(span.partition, ack{span.first, span.last, []int8{accept}}))
 	}
 	topics = merged(topics)
-	code := codes(w.s.stage(w.r, w.o, topics...))
-	commit := code == "0: [0]" || code == "0: [0 0]"
+	staging := w.member.stage(w.producer, w.identity, topics...)
+	commit := isStaged(staging)
 	if commit && w.rng.IntN(4) == 0 {
-		again := codes(w.s.stage(w.r, w.o, topics...))
-		require.Contains(t, []string{code, topLevelError(kerr.ProducerFenced)}, again, "a duplicate")
-		commit = again == code // else the transaction has timed out
+		duplicate := w.member.stage(w.producer, w.identity, topics...)
+		require.Contains(t, []string{codes(staging), topLevelError(kerr.ProducerFenced)}, codes(duplicate), "a duplicate")
+		commit = isStaged(duplicate) // otherwise the transaction has timed out
 	}
 	switch w.rng.IntN(10) {
 	case 0:
 		commit = false
 	case 1:
-		w.drop() // what is pending stays
+		w.reconnect() // the staged acknowledgements stay in the transaction
 	}
 	w.end(t, commit)
+}
+
+// isStaged reports whether every partition has accepted its acknowledgements.
+func isStaged(resp *wire.TxnShareAcknowledgeResponse) bool {
+	for _, topic := range resp.Topics {
+		for _, p := range topic.Partitions {
+			if p.ErrorCode != 0 {
+				return false
+			}
+		}
+	}
+	return resp.ErrorCode == 0 && len(resp.Topics) > 0
 }
 
 // write produces a copy. It returns false if the transaction has timed out.
@@ -79,11 +94,7 @@ func (w *worker) write(t *testing.T, value string) bool {
 	t.Helper()
 	code := kerr.ConcurrentTransactions.Code
 	for code == kerr.ConcurrentTransactions.Code { // markers are being written
-		if w.v >= 5 {
-			code = w.r.produce(w.o, w.sequence, value, 12)
-		} else if code = w.r.add(w.o); code == 0 {
-			code = w.r.produce(w.o, w.sequence, value, 11)
-		}
+		code = w.produceOnce(value)
 	}
 	if code == 0 {
 		w.sequence++
@@ -93,6 +104,18 @@ func (w *worker) write(t *testing.T, value string) bool {
 		kerr.ProducerFenced.Code, kerr.InvalidProducerEpoch.Code, kerr.TransactionAbortable.Code, kerr.OutOfOrderSequenceNumber.Code,
 	}, code)
 	return false
+}
+
+// produceOnce adds the output partition to the transaction and writes a value. It returns the error code.
+func (w *worker) produceOnce(value string) int16 {
+	const firstWithTV2 = 12 // this version of Produce adds the partition itself
+	if w.isTV2 {
+		return w.producer.produce(w.identity, w.sequence, value, firstWithTV2)
+	}
+	if code := w.producer.add(w.identity); code != 0 {
+		return code
+	}
+	return w.producer.produce(w.identity, w.sequence, value, firstWithTV2-1)
 }
 
 // merged returns topics with one entry for each partition.
@@ -112,21 +135,28 @@ func merged(topics []kmsg.ShareAcknowledgeRequestTopic) (out []kmsg.ShareAcknowl
 	return out
 }
 
-func (w *worker) drop() {
-	w.s.reconnect()
-	w.s.next = 0
+// reconnect breaks the connection, and with it the share session.
+func (w *worker) reconnect() {
+	w.member.reconnect()
+	w.member.next = 0
 }
 
 func (w *worker) end(t *testing.T, commit bool) {
 	t.Helper()
-	code, next := w.r.endTxnUntilDone(w.o, commit, w.v)
+	endTxnVersion := int16(4)
+	if w.isTV2 {
+		endTxnVersion = 5
+	}
+	code, next := w.producer.endTxnUntilDone(w.identity, commit, endTxnVersion)
 	switch {
-	case code == 0 && w.v >= 5:
-		w.o, w.sequence = next, 0
-	case code == 0:
+	case code == 0 && w.isTV2: // each transaction bumps the epoch
+		w.identity = next
+		w.sequence = 0
+	case code == 0: // the epoch and the sequence numbers carry over
 	default: // the transaction timed out
 		require.Contains(t, []int16{kerr.InvalidTxnState.Code, kerr.ProducerFenced.Code}, code)
-		w.o, w.sequence = w.r.init(), 0
+		w.identity = w.producer.init()
+		w.sequence = 0
 	}
 }
 
@@ -142,18 +172,20 @@ func TestHeldLocksGiveExactlyOnce(t *testing.T) {
 			groupConfigs(t, c.Opts(), "g", map[string]string{"share.auto.offset.reset": "earliest", "share.record.lock.duration.ms": "30000"})
 			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
 			defer cancel()
-			all, finish := context.WithCancel(ctx)
+			running, finish := context.WithCancel(ctx)
 			var wg sync.WaitGroup
 			defer wg.Wait() // a worker that fails after the test has ended would panic
 			defer finish()
 			team := make([]*worker, workers)
 			for i := range team {
-				w := &worker{rng: rng, s: shareOn(t, c.Opts(), 0, "g", "t"), r: rawOn(t, c.Opts(), 0, fmt.Sprint("w", i), "out"), v: 5}
-				if version < 2 {
-					w.v = 4
+				w := &worker{
+					rng:      rng,
+					member:   shareOn(t, c.Opts(), 0, "g", "t"),
+					producer: rawOn(t, c.Opts(), 0, fmt.Sprint("w", i), "out"),
+					isTV2:    version == 2,
 				}
-				w.o = w.r.init()
-				w.s.parts = []int32{0, 1}
+				w.identity = w.producer.init()
+				w.member.parts = []int32{0, 1}
 				team[i] = w
 			}
 			for _, p := range []int32{0, 1} {
@@ -165,36 +197,36 @@ func TestHeldLocksGiveExactlyOnce(t *testing.T) {
 			}
 			stepped := make(chan struct{})
 			for _, w := range team {
-				w.s.epoch = w.s.heartbeat(w.s.epoch).MemberEpoch // all have joined
-				member := *w.s
+				w.member.epoch = w.member.heartbeat(w.member.epoch).MemberEpoch // all have joined
+				member := *w.member
 				wg.Go(func() {
-					for all.Err() == nil {
+					for running.Err() == nil {
 						w.step(t)
 						select {
 						case stepped <- struct{}{}:
-						case <-all.Done():
+						case <-running.Done():
 						}
 					}
 				})
 				wg.Go(func() { // its heartbeats
-					for all.Err() == nil {
+					for running.Err() == nil {
 						req := kmsg.NewPtrShareGroupHeartbeatRequest()
 						req.GroupID, req.MemberID, req.MemberEpoch = member.group, member.member, member.epoch
-						_, err := req.RequestWith(ctx, w.r.cl)
+						_, err := req.RequestWith(ctx, w.producer.cl)
 						fine(t, err)
 						select {
-						case <-all.Done():
+						case <-running.Done():
 						case <-time.After(200 * time.Millisecond):
 						}
 					}
 				})
 			}
 			wg.Go(func() { // locks and transactions run out, as often on a slow machine
-				for all.Err() == nil {
+				for running.Err() == nil {
 					for range rng.IntN(workers) {
 						select {
 						case <-stepped:
-						case <-all.Done():
+						case <-running.Done():
 						}
 					}
 					c.Advance(time.Duration(rng.IntN(31)) * time.Second)
