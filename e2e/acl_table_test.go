@@ -2,9 +2,6 @@ package e2e_test
 
 import (
 	"context"
-	"slices"
-	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -26,7 +23,7 @@ type tableUser struct {
 
 	changelog string
 	counts    *state.Table[int]
-	warnings  atomic.Int64 // about DESCRIBE_CONFIGS on the changelog
+	log       testkit.Log
 }
 
 func newTableUser(t *testing.T) *tableUser {
@@ -50,21 +47,16 @@ func (u *tableUser) onChangelog(op kmsg.ACLOperation) acl {
 	return acl{kmsg.ACLResourceTypeTopic, u.changelog, op}
 }
 
-// Level implements kgo.Logger.
-func (*tableUser) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-// Log implements kgo.Logger.
-func (u *tableUser) Log(level kgo.LogLevel, msg string, keyvals ...any) {
-	if level == kgo.LogLevelWarn && strings.Contains(msg, "missing DESCRIBE_CONFIGS ACL") && slices.Contains(keyvals, any(u.changelog)) {
-		u.warnings.Add(1)
-	}
+// warnings counts the warnings about DESCRIBE_CONFIGS on the changelog.
+func (u *tableUser) warnings() int64 {
+	return int64(u.log.Count("WARN", "missing DESCRIBE_CONFIGS ACL", "="+u.changelog))
 }
 
 // countOne writes a record, and runs a new process until it has committed one or fails.
 func (u *tableUser) countOne() error {
 	u.Helper()
 	require.NoError(u, u.Kgo().ProduceSync(u.Ctx(), &kgo.Record{Topic: u.input, Key: []byte("key")}).FirstErr())
-	nc := u.securedClient(u.user, kgo.WithLogger(u))
+	nc := u.securedClient(u.user, kgo.WithLogger(&u.log))
 	defer nc.Close()
 	l, err := txnloop.New(nc, txnloop.ConsumerGroup(u.group.name, []string{u.input}), txnloop.Each(func(_ context.Context, tx *txnloop.Tx, r *kgo.Record) error {
 		n, _, err := u.counts.Get(tx, r)
@@ -97,11 +89,11 @@ func TestATableNeedsOnlyTheDocumentedACLs(t *testing.T) {
 	u.allow(u.onChangelog(kmsg.ACLOperationRead), u.onChangelog(kmsg.ACLOperationWrite))
 	for runs := range int64(2) {
 		require.NoError(t, u.countOne())
-		require.Equal(t, runs+1, u.warnings.Load(), "each process warns once")
+		require.Equal(t, runs+1, u.warnings(), "each process warns once")
 	}
 	u.allow(u.onChangelog(kmsg.ACLOperationDescribeConfigs))
 	require.NoError(t, u.countOne())
-	require.EqualValues(t, 2, u.warnings.Load())
+	require.EqualValues(t, 2, u.warnings())
 
 	logged, err := readback.Committed(u.Ctx(), u.Kafka.Opts(), u.changelog)
 	require.NoError(t, err)

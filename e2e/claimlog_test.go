@@ -2,9 +2,6 @@ package e2e_test
 
 import (
 	"context"
-	"fmt"
-	"strings"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -13,24 +10,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
-
-// wordCounter is a logger that counts the warnings with a word.
-type wordCounter struct {
-	word  string
-	lines atomic.Int32
-}
-
-func (*wordCounter) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (c *wordCounter) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
-	if strings.Contains(fmt.Sprint(msg, keyvals), c.word) {
-		c.lines.Add(1)
-	}
-}
 
 // The error names each ACL that is missing on the claim log. Without DELETE, processing
 // continues.
@@ -46,7 +30,7 @@ func TestACLsOnAClaimLog(t *testing.T) {
 	require.NoError(t, shareconsumer.SetGroupConfig(l.Ctx(), super, l.group.name, map[string]string{"share.auto.offset.reset": "earliest"}))
 	l.allow(l.txn, l.group, l.read)
 
-	warned := &wordCounter{word: "DELETE"}
+	warned := new(testkit.Log)
 	nc := l.securedClient(l.user, kgo.WithLogger(warned))
 	c, err := shareconsumer.New(nc, l.group.name, shareconsumer.Topics(l.input), shareconsumer.ClaimLog(log))
 	require.NoError(t, err)
@@ -73,7 +57,7 @@ func TestACLsOnAClaimLog(t *testing.T) {
 		l.allow(acl{kmsg.ACLResourceTypeTopic, log, op})
 	}
 	require.NoError(t, shareconsumer.CreateClaimLog(l.Ctx(), nc, log, nil), "it exists, so CREATE is not needed")
-	for began := time.Now(); warned.lines.Load() == 0; {
+	for began := time.Now(); warned.Count("DELETE") == 0; {
 		require.NoError(t, process())
 		require.Less(t, time.Since(began), time.Minute, "no warning that the log cannot be trimmed")
 	}

@@ -3,7 +3,6 @@ package netclient_test
 import (
 	"context"
 	"crypto/rand"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,32 +14,13 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
-
-// warningLog is a logger that keeps the messages of its warnings.
-type warningLog struct {
-	mu       sync.Mutex
-	messages []string
-}
-
-func (*warningLog) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (l *warningLog) Log(_ kgo.LogLevel, msg string, _ ...any) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.messages = append(l.messages, msg)
-}
-
-func (l *warningLog) all() []string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.messages
-}
 
 func listLeftovers(ctx context.Context, nc *netclient.Client) error {
 	c, err := txnsession.NewCommitter(nc)
@@ -96,7 +76,7 @@ func TestRetriesOfWholeStepsAreLogged(t *testing.T) {
 	} {
 		t.Run(what, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
-				cluster, log := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "in")), new(warningLog)
+				cluster, log := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "in")), new(testkit.Log)
 				nc, err := cluster.NewClient(kgo.WithLogger(log))
 				require.NoError(t, err)
 				defer nc.Close()
@@ -110,13 +90,13 @@ func TestRetriesOfWholeStepsAreLogged(t *testing.T) {
 					return tt.call(ctx, nc)
 				}
 				require.NoError(t, call())
-				require.Empty(t, log.all(), "the cluster is healthy")
+				require.Empty(t, log.Messages(), "the cluster is healthy")
 
 				tt.fault.Node, tt.fault.Times = txntest.AnyNode, -1
 				fault := cluster.Inject(tt.fault)
 				_ = call()
 				require.Positive(t, fault.Hits())
-				require.Contains(t, log.all(), "still waiting for "+what)
+				require.Contains(t, log.Messages(), "still waiting for "+what)
 			})
 		})
 	}
@@ -125,7 +105,7 @@ func TestRetriesOfWholeStepsAreLogged(t *testing.T) {
 // Each check has a time limit that is shorter than the wait after which the transport logs a request.
 func TestWaitForAMarkerCheckIsLogged(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		cluster, log := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "in")), new(warningLog)
+		cluster, log := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "in")), new(testkit.Log)
 		nc, err := cluster.NewClient(kgo.WithLogger(log))
 		require.NoError(t, err)
 		defer nc.Close()
@@ -150,6 +130,6 @@ func TestWaitForAMarkerCheckIsLogged(t *testing.T) {
 		door.Of(nc).NoteOutage()
 		require.ErrorIs(t, sendOffsets(), context.DeadlineExceeded)
 		require.Positive(t, fault.Hits())
-		require.Contains(t, log.all(), "still waiting for the last transaction's marker")
+		require.Contains(t, log.Messages(), "still waiting for the last transaction's marker")
 	})
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -110,7 +111,7 @@ func TestClaimsLimitTheTransactionTimeout(t *testing.T) {
 	eachClaims(t, func(k *claimKit) {
 		k.config("share.record.lock.duration.ms", "15000")
 		k.write("0", "1")
-		lines := new(lines)
+		lines := new(testkit.Log)
 		c, s := k.member("a")
 		mine := k.Session(k.Client(kgo.WithLogger(lines)), "mine-"+k.group, txnsession.TransactionTimeout(50*time.Second))
 		require.NoError(k, mine.Initialize(k.Ctx()))
@@ -128,7 +129,7 @@ func TestClaimsLimitTheTransactionTimeout(t *testing.T) {
 			require.NoError(k, err)
 			require.InDelta(k, c2.want, described[c2.s.TransactionalID()].TimeoutMillis, 100) // the session's tag
 		}
-		require.Equal(k, 1, lines.having("TransactionTimeout is longer"))
+		require.Equal(k, 1, lines.Count("TransactionTimeout is longer"))
 	})
 }
 

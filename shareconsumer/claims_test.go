@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -21,7 +22,7 @@ type claimKit struct {
 	*kit
 
 	log  string
-	said *lines // by the members
+	said *testkit.Log // by the members
 }
 
 // eachClaims runs a test with a claim log on every kind of cluster. Locks last 15 s, the least that
@@ -33,7 +34,7 @@ func eachClaims(t *testing.T, test func(*claimKit)) {
 
 func withClaimLog(k *kit) *claimKit {
 	k.Helper()
-	ck := &claimKit{kit: k, log: "claims-" + k.group, said: &lines{level: kgo.LogLevelInfo}}
+	ck := &claimKit{kit: k, log: "claims-" + k.group, said: &testkit.Log{Verbosity: kgo.LogLevelInfo}}
 	k.Topic = k.newTopic() // all members read from its one partition
 	require.NoError(k, shareconsumer.CreateClaimLog(k.Ctx(), k.nc, ck.log, nil))
 	return ck

@@ -194,20 +194,20 @@ func TestResetWithoutACheckpointIsLogged(t *testing.T) {
 		b, err := c.Poll(k.Ctx(), 0)
 		require.NoError(k, err)
 		require.Len(k, b.Skipped, 1)
-		require.Equal(k, 1, k.said.having("WARN", "BumpGeneration"))
+		require.Equal(k, 1, k.said.Count("WARN", "BumpGeneration"))
 	})
 }
 
 func TestRecordsFinishedWithoutClaimsAreLogged(t *testing.T) {
 	embeddedClaims(t, func(k *claimKit) {
 		k.processAndLeave()
-		require.Zero(k, k.said.having("without a claim"))
+		require.Zero(k, k.said.Count("without a claim"))
 		k.write(make([]string, 1200)...)
 		plain := k.consumer()
 		plain.MarkAcks(kgo.AckAccept, k.poll(plain, 1200)...)
 		require.NoError(k, plain.Close(k.Ctx()))
 		k.processAndLeave()
-		require.Equal(k, 1, k.said.having("WARN", "without a claim"))
+		require.Equal(k, 1, k.said.Count("WARN", "without a claim"))
 	})
 }
 
@@ -234,7 +234,7 @@ func TestCloseDoesNotWaitForCheckpointResponse(t *testing.T) {
 		go func() { _ = c.Close(ctx) }()
 		require.Eventually(k, func() bool { return held.Hits() == 1 }, 10*time.Second, time.Millisecond)
 		cancel()
-		require.Eventually(k, func() bool { return k.said.having("unable to record") == 1 }, 10*time.Second, time.Millisecond)
+		require.Eventually(k, func() bool { return k.said.Count("unable to record") == 1 }, 10*time.Second, time.Millisecond)
 	})
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -185,14 +186,14 @@ func TestSlowApplicationStaysSlow(t *testing.T) {
 // since the group gives them up after a few deliveries.
 func TestBufferedForTooLong(t *testing.T) {
 	embedded(t, func(k *kit) {
-		log := &lines{}
+		log := new(testkit.Log)
 		k.nc = k.Client(kgo.WithLogger(log))
 		k.config("share.record.lock.duration.ms", "400")
 		k.write("a", "b", "c")
 		c := k.consumer()
 		k.over(k.poll(c, 1)[0])
 		k.poll(c, 1)
-		require.Equal(k, 1, log.having("WARN", "locks expired while records waited", "records 2"))
+		require.Equal(k, 1, log.Count("WARN", "locks expired while records waited", "records=2"))
 	})
 }
 

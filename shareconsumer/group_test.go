@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -175,17 +176,17 @@ func TestAssignmentLost(t *testing.T) {
 // warning, once.
 func TestTopicThatDoesNotExist(t *testing.T) {
 	each(t, func(k *kit) {
-		log := &lines{}
+		log := new(testkit.Log)
 		k.nc = k.Client(kgo.WithLogger(log))
 		k.produce(3)
 		missing := k.Topic + "-misspelt"
 		c := k.consumer(shareconsumer.Topics(missing, k.Topic))
 		k.poll(c, 3)
 		const warning = "subscribed topic does not exist"
-		require.Eventually(k, func() bool { return log.having(warning) > 0 }, 30*time.Second, 5*time.Millisecond)
+		require.Eventually(k, func() bool { return log.Count(warning) > 0 }, 30*time.Second, 5*time.Millisecond)
 		require.NoError(k, c.Close(k.Ctx()))
-		require.Equal(k, 1, log.having(warning, k.group, missing))
-		require.Equal(k, 1, log.having(warning), "it is said once, and of no other topic")
+		require.Equal(k, 1, log.Count(warning, k.group, missing))
+		require.Equal(k, 1, log.Count(warning), "it is said once, and of no other topic")
 	})
 }
 

@@ -3,9 +3,6 @@ package shareconsumer_test
 import (
 	"context"
 	"fmt"
-	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -199,36 +196,6 @@ func values(recs []*shareconsumer.Record) map[string]int {
 	}
 	return m
 }
-
-// lines is a logger that keeps its lines.
-type lines struct {
-	level kgo.LogLevel // none: WARN
-	mu    sync.Mutex
-	said  []string
-}
-
-func (l *lines) Level() kgo.LogLevel { return max(l.level, kgo.LogLevelWarn) }
-
-func (l *lines) Log(level kgo.LogLevel, msg string, keyvals ...any) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.said = append(l.said, fmt.Sprint(level, " ", msg, " ", keyvals))
-}
-
-// with returns the lines that have all of the words.
-func (l *lines) with(words ...string) (found []string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, line := range l.said {
-		if !slices.ContainsFunc(words, func(w string) bool { return !strings.Contains(line, w) }) {
-			found = append(found, line)
-		}
-	}
-	return found
-}
-
-// having returns how many lines have all of the words.
-func (l *lines) having(words ...string) int { return len(l.with(words...)) }
 
 // startOffsets are where the group's partitions of a topic begin: below, everything
 // is done. A partition that the group has not begun is left out.

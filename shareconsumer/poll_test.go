@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
@@ -289,7 +290,7 @@ func TestCanceledPollReportsErrorWhileRetryingSameLeader(t *testing.T) {
 // the first failure, not from the last heartbeat before it.
 func TestLoggedWaitLastsAsLongAsTheTrouble(t *testing.T) {
 	embedded(t, func(k *kit) {
-		log := &lines{level: kgo.LogLevelInfo}
+		log := &testkit.Log{Verbosity: kgo.LogLevelInfo}
 		k.nc = k.Client(kgo.WithLogger(log))
 		c := k.consumer(shareconsumer.MaxWait(100 * time.Millisecond))
 		k.produce(1)
@@ -300,20 +301,20 @@ func TestLoggedWaitLastsAsLongAsTheTrouble(t *testing.T) {
 		fault := k.inject(kmsg.ShareFetch, faultnet.CutBefore, faultnet.Forever, 0)
 		k.idle(c, 200*time.Millisecond)
 		var told []string
-		for ctx := k.Within(time.Minute); len(told) == 0; told = log.with("WARN", "still waiting for partitions") {
+		for ctx := k.Within(time.Minute); len(told) == 0; told = log.Lines("WARN", "still waiting for partitions") {
 			require.NoError(k, ctx.Err(), "the wait is not logged")
 			c.Subscribe(k.Topic) // has a heartbeat sent
 			k.idle(c, 100*time.Millisecond)
 		}
 		require.Positive(k, fault.Hits())
 		require.Contains(k, told[0], k.group)
-		lasted, err := time.ParseDuration(regexp.MustCompile(`for (\w+) err`).FindStringSubmatch(told[0])[1])
+		lasted, err := time.ParseDuration(regexp.MustCompile(`for=(\w+) err`).FindStringSubmatch(told[0])[1])
 		require.NoError(k, err)
 		require.LessOrEqual(k, lasted, time.Since(broken).Round(time.Second), told[0])
 
 		fault.Remove()
 		k.produce(1)
 		k.poll(c, 1)
-		require.Len(k, log.with("INFO", "no longer waiting for partitions"), 1)
+		require.Len(k, log.Lines("INFO", "no longer waiting for partitions"), 1)
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -216,7 +217,7 @@ func TestRenewalsForbidden(t *testing.T) {
 	k.config("share.record.lock.duration.ms", "6000")
 	k.config("share.renew.acknowledge.enable", "false")
 	k.write("a", "b")
-	log := &lines{}
+	log := new(testkit.Log)
 	k.nc = k.Client(kgo.WithLogger(log))
 	c := k.consumer(shareconsumer.AutoRenew())
 	recs := k.poll(c, 2)
@@ -235,5 +236,5 @@ func TestRenewalsForbidden(t *testing.T) {
 	require.Equal(t, "a", string(again.Value))
 	require.False(t, time.Now().Before(until), "not before the end of its lock")
 	require.Equal(t, until, recs[0].AcquisitionDeadline())
-	require.Equal(t, 1, log.having("WARN", "locks cannot be renewed", k.group, "share.renew.acknowledge.enable"))
+	require.Equal(t, 1, log.Count("WARN", "locks cannot be renewed", k.group, "share.renew.acknowledge.enable"))
 }

@@ -9,12 +9,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
 // withLog gives later consumers a logger.
-func (k *kit) withLog() *lines {
-	log := &lines{}
+func (k *kit) withLog() *testkit.Log {
+	log := new(testkit.Log)
 	k.nc = k.Client(kgo.WithLogger(log))
 	return log
 }
@@ -36,7 +37,7 @@ func TestLostConnectionWithoutLocksIsNoWarning(t *testing.T) {
 		k.write("b")
 		k.poll(c, 1)
 		require.Equal(k, 1, cut.Hits())
-		require.Empty(k, log.with("WARN"))
+		require.Empty(k, log.Lines("WARN"))
 	})
 }
 
@@ -56,9 +57,9 @@ func TestOutageIsLoggedOnceAMinute(t *testing.T) {
 			_, _ = c.Poll(ctx, 1)
 		}
 		require.Greater(k, fetches.Hits(), 5)
-		require.Equal(k, 1, log.having("WARN", "connection to a broker lost"))
-		require.Equal(k, 1, log.having("WARN", "acknowledgement failed"))
-		require.Equal(k, 1, log.having("WARN", "still waiting for partitions"))
+		require.Equal(k, 1, log.Count("WARN", "connection to a broker lost"))
+		require.Equal(k, 1, log.Count("WARN", "acknowledgement failed"))
+		require.Equal(k, 1, log.Count("WARN", "still waiting for partitions"))
 	})
 }
 
@@ -69,6 +70,6 @@ func TestRejoiningIsLoggedOnceAMinute(t *testing.T) {
 		defer fault.Remove()
 		_, _ = k.consumer().Poll(k.Within(50*time.Second), 1)
 		require.Greater(k, fault.Hits(), 5)
-		require.Equal(k, 1, log.having("WARN", "no longer knows the member"))
+		require.Equal(k, 1, log.Count("WARN", "no longer knows the member"))
 	})
 }

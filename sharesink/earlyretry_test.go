@@ -52,7 +52,7 @@ func TestRecordsInALongBackoffDoNotMissABriefRecovery(t *testing.T) {
 		}
 		s.requireAfter(time.Minute, 199, 1)
 		s.stop()
-		require.Equal(s, []string{"0:0"}, s.log.records)
+		require.Equal(s, []string{"0:0"}, discardedIn(&s.log))
 		require.Equal(s, 1, shard.poisonWhileUp, "one early retry, however many records have recovered")
 	})
 }

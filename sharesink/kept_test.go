@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -74,7 +75,7 @@ func TestOutageUsesUpNoDelivery(t *testing.T) {
 				k.config("share.record.lock.duration.ms", "3000") // a renewal may be late by a third of it
 				k.config("share.delivery.count.limit", "2")
 				k.produce(20)
-				h, l := new(hooks), new(logs)
+				h, l := new(hooks), new(testkit.Log)
 				d := &database{outage: 7 * time.Second, refuse: tt.refuse}
 				var tk sharesink.Task = &task{put: d.write}
 				if tt.flush {
@@ -86,8 +87,8 @@ func TestOutageUsesUpNoDelivery(t *testing.T) {
 				require.Equal(k, once("", 0, 20), d.written)
 				require.EqualValues(k, 1, d.most, "deliveries")
 				require.Greater(k, d.refused, 5)
-				require.Equal(k, 1, l.count("still waiting for a share sink's retries to succeed"), "there is a warning, and not one for each try")
-				require.Zero(k, l.count("sink failure"))
+				require.Equal(k, 1, l.Count("still waiting for a share sink's retries to succeed"), "there is a warning, and not one for each try")
+				require.Zero(k, l.Count("sink failure"))
 				k.nothingLeft()
 			})
 		})

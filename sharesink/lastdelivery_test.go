@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -37,7 +38,7 @@ func TestOutageWithoutRenewals(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runOn(t, tt.on, 1, func(k *kit) {
 				limit, lock := 3, 2*time.Second
-				nw, h, l := k.network(), new(hooks), new(logs)
+				nw, h, l := k.network(), new(hooks), new(testkit.Log)
 				switch tt.on {
 				case embedded:
 					noRenewals(nw)
@@ -79,7 +80,7 @@ func TestOutageWithoutRenewals(t *testing.T) {
 					require.True(k, f.Fatal)
 					require.ErrorIs(k, f.Err, errDown)
 				}
-				require.Positive(k, l.count("sink failure"))
+				require.Positive(k, l.Count("sink failure"))
 				require.EqualValues(k, limit, d.most)
 				require.Greater(k, took, lock*time.Duration(limit)/2, "each delivery lasted about as long as its lock")
 				if tt.letters {

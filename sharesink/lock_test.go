@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -111,7 +112,7 @@ func TestNoRenewalsAreReportedOnce(t *testing.T) {
 	runOn(t, embedded, tasks, func(k *kit) {
 		k.config("share.record.lock.duration.ms", "2000") // a renewal may be late by a third of it
 		k.config("share.delivery.count.limit", "10")
-		nw, h, l := k.network(), new(hooks), new(logs)
+		nw, h, l := k.network(), new(hooks), new(testkit.Log)
 		noRenewals(nw)
 		cfg := k.atLeastOnce()
 		cfg.Tasks = tasks
@@ -144,7 +145,7 @@ func TestNoRenewalsAreReportedOnce(t *testing.T) {
 		require.NoError(k, w.stop())
 		require.Len(k, h.of("renew"), 1)
 		require.ErrorIs(k, h.of("renew")[0].Err, shareconsumer.ErrRenewUnsupported)
-		require.Zero(k, l.count("locks cannot be renewed; the group redelivers records that are held too long, unless they are finished or at its delivery limit"), "the consumers leave it to the worker")
+		require.Zero(k, l.Count("locks cannot be renewed; the group redelivers records that are held too long, unless they are finished or at its delivery limit"), "the consumers leave it to the worker")
 		k.nothingLeft()
 	})
 }

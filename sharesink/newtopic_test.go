@@ -13,17 +13,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// login provides a client's credentials, and keeps the last cause for which its worker says that output waits.
+// login provides a client's credentials, and keeps its warnings.
 type login struct {
 	failure   func() (plain.Auth, error)
 	isFailing atomic.Bool
-	cause     atomic.Value // a string
+	log       testkit.Log
 }
 
 func (l *login) auth(context.Context) (plain.Auth, error) {
@@ -33,18 +34,19 @@ func (l *login) auth(context.Context) (plain.Auth, error) {
 	return plain.Auth{User: "user", Pass: "secret"}, nil
 }
 
-func (*login) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (l *login) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
-	if msg == "unable to look up an output topic; its records wait" {
-		l.cause.Store(fmt.Sprint(keyvals...))
+// lastWait returns the last warning that output waits, or "" if there is none.
+func (l *login) lastWait() string {
+	lines := l.log.Lines("unable to look up an output topic; its records wait")
+	if len(lines) == 0 {
+		return ""
 	}
+	return lines[len(lines)-1]
 }
 
 func (l *login) client(k *kit) *netclient.Client {
 	k.Helper()
 	dial := k.network().Dial
-	nc, err := netclient.New(kgo.SeedBrokers(k.emb.ListenAddrs()...), kgo.Dialer(dial), kgo.SASL(plain.Plain(l.auth)), kgo.WithLogger(l))
+	nc, err := netclient.New(kgo.SeedBrokers(k.emb.ListenAddrs()...), kgo.Dialer(dial), kgo.SASL(plain.Plain(l.auth)), kgo.WithLogger(&l.log))
 	require.NoError(k, err)
 	k.Cleanup(nc.Close)
 	return nc
@@ -88,7 +90,7 @@ func TestFirstOutputWaitsWhileLoginsFail(t *testing.T) {
 				case <-time.After(3 * time.Minute):
 				}
 				require.Empty(k, k.records(k.out))
-				require.Contains(k, l.cause.Load(), cause)
+				require.Contains(k, l.lastWait(), cause)
 
 				l.isFailing.Store(false)
 				k.eventually(func() bool { return len(k.records(k.out)) >= records }, "the output is written")
@@ -120,7 +122,7 @@ func TestProduceBlocksWhileAFullBufferOfFirstOutputWaits(t *testing.T) {
 			}
 			return nil
 		}}))
-		k.eventually(func() bool { return l.cause.Load() != nil }, "the output waits")
+		k.eventually(func() bool { return l.lastWait() != "" }, "the output waits")
 		time.Sleep(time.Second) // the bubble's clock
 		require.Equal(k, limit, produced.Load())
 
@@ -143,7 +145,7 @@ func TestWorkerStopsWhileItsFirstOutputWaits(t *testing.T) {
 			l.isFailing.Store(true)
 			return k.mirror(ctx, tc, rs)
 		}}))
-		k.eventually(func() bool { return l.cause.Load() != nil }, "the output waits")
+		k.eventually(func() bool { return l.lastWait() != "" }, "the output waits")
 		_ = w.stop() // it fails the test if Run does not return
 		require.Empty(k, k.records(k.out))
 	}, requireSASL)

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
@@ -64,7 +65,7 @@ func TestRetryFatalKeepsRecordsAfterEachKindOfError(t *testing.T) {
 					k.config("share.delivery.count.limit", "2")
 					cfg.RetryFatal, cfg.MaxBackoff = true, 2*time.Second
 					k.produce(20)
-					h, l, write := new(hooks), new(logs), k.failFor(7*time.Second, fail)
+					h, l, write := new(hooks), new(testkit.Log), k.failFor(7*time.Second, fail)
 					var tk sharesink.Task = &task{put: write}
 					if op == "flush" {
 						tk = &bufferingTask{task: new(task), flush: write}
@@ -78,9 +79,9 @@ func TestRetryFatalKeepsRecordsAfterEachKindOfError(t *testing.T) {
 						require.True(k, !f.Fatal && f.Backoff > 0 && f.Records > 0, "%+v", f)
 					}
 					if name == "retriable" {
-						require.Zero(k, l.count(retryingFatal))
+						require.Zero(k, l.Count(retryingFatal))
 					} else {
-						require.Equal(k, 1, l.count(retryingFatal))
+						require.Equal(k, 1, l.Count(retryingFatal))
 					}
 					k.nothingLeft()
 				})

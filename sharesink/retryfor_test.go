@@ -56,32 +56,18 @@ func (db *bulkStore) write(_ context.Context, _ sharesink.TaskContext, rs []*sha
 	return nil
 }
 
-// discardLog is a logger that keeps the offsets of discarded records.
-type discardLog struct {
-	mu      sync.Mutex
-	records []string // partition:offset
-
-	namedRecordErrors atomic.Int32 // lines
-}
-
-func (*discardLog) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (l *discardLog) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
-	if strings.Contains(msg, "RecordErrors") {
-		l.namedRecordErrors.Add(1)
-	}
-	if strings.HasPrefix(msg, "sink discards records") {
-		l.mu.Lock()
-		defer l.mu.Unlock()
-		partition, offsets := keyvals[slices.Index(keyvals, "partition")+1], keyvals[slices.Index(keyvals, "offsets")+1]
-		for part := range strings.SplitSeq(offsets.(string), ",") {
+// discardedIn returns the records that a sink has logged as discarded, each as "partition:offset".
+func discardedIn(log *testkit.Log) (records []string) {
+	for _, e := range log.Entries("sink discards records") {
+		for part := range strings.SplitSeq(e.Fields["offsets"], ",") {
 			var first, last int
 			_, _ = fmt.Sscanf(part, "%d-%d", &first, &last) // a single offset has no last
 			for offset := first; offset <= max(first, last); offset++ {
-				l.records = append(l.records, fmt.Sprint(partition, ":", offset))
+				records = append(records, fmt.Sprint(e.Fields["partition"], ":", offset))
 			}
 		}
 	}
+	return records
 }
 
 // tolerant is a sink with errors.tolerance=all and no dead-letter topic.
@@ -91,7 +77,7 @@ type tolerant struct {
 	cfg     sharesink.Config
 	inFlush bool // the task writes in Flush instead of Put
 	hooks   hooks
-	log     discardLog
+	log     testkit.Log
 	worker  *running
 }
 
@@ -157,7 +143,7 @@ func TestRetryForDiscardsNothingInAnOutage(t *testing.T) {
 		s.requireAfter(30*time.Second, 3000, 0)
 		s.stop()
 		require.Len(s, db.stored, 3000)
-		require.Empty(s, s.log.records)
+		require.Empty(s, discardedIn(&s.log))
 	})
 }
 
@@ -176,7 +162,7 @@ func TestRetryForDiscardsARecordThatFailsWhileOthersSucceed(t *testing.T) {
 				s.requireAfter(2*time.Minute, records-1, 1)
 				s.stop()
 				require.Len(s, db.stored, records-1)
-				require.Equal(s, []string{"0:3"}, s.log.records)
+				require.Equal(s, []string{"0:3"}, discardedIn(&s.log))
 				require.ErrorIs(s, s.hooks.of("give up")[0].Err, errPoison)
 				require.ErrorContains(s, s.hooks.of("give up")[0].Err, "offset 3 of partition 0")
 				if want := once("out ", 0, records); s.cfg.Mode == sharesink.ExactlyOnce {
@@ -206,7 +192,7 @@ func TestRetryForSearchesAfterAPanicAndOutputThatIsTooLarge(t *testing.T) {
 				})
 				s.requireAfter(3*time.Minute, 9, 1)
 				s.stop()
-				require.Equal(s, []string{"0:3"}, s.log.records)
+				require.Equal(s, []string{"0:3"}, discardedIn(&s.log))
 			})
 		})
 	}
@@ -239,7 +225,7 @@ func TestNamedRecordsAreDiscardedImmediatelyAndLogged(t *testing.T) {
 				}))
 				s.requireAfter(10*time.Second, 13, 7)
 				s.stop()
-				require.ElementsMatch(s, []string{"0:2", "0:4", "0:5", "0:6", "0:8", "0:9", "1:3"}, s.log.records)
+				require.ElementsMatch(s, []string{"0:2", "0:4", "0:5", "0:6", "0:8", "0:9", "1:3"}, discardedIn(&s.log))
 			})
 		})
 	}
@@ -252,7 +238,7 @@ func TestDeadLettersAreNotLoggedAsDiscarded(t *testing.T) {
 		s.start(refuseAll(errDown).put)
 		s.requireAfter(10*time.Second, 0, 5)
 		s.stop()
-		require.Empty(s, s.log.records)
+		require.Empty(s, discardedIn(&s.log))
 	})
 }
 
@@ -315,7 +301,7 @@ func TestProbeThatTheTaskNamesIsNotDiscarded(t *testing.T) {
 			}
 		}
 		require.Equal(s, discarded, reported)
-		require.Len(s, s.log.records, discarded)
+		require.Len(s, discardedIn(&s.log), discarded)
 	})
 }
 

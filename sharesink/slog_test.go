@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/sharesink"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -51,7 +52,7 @@ func TestRetriesGoToSlogWithoutALogger(t *testing.T) {
 }
 
 func TestAnyLoggerReplacesSlog(t *testing.T) {
-	for _, l := range []kgo.Logger{new(logs), kgo.BasicLogger(nil, kgo.LogLevelNone, nil)} {
+	for _, l := range []kgo.Logger{new(testkit.Log), kgo.BasicLogger(nil, kgo.LogLevelNone, nil)} {
 		require.Empty(t, slogOf(t, func(k *kit) { k.retryFatalError(kgo.WithLogger(l)) }))
 	}
 }

@@ -42,7 +42,7 @@ func (s *tolerant) requireOnlyPoisonDiscarded(db *bulkStore) {
 	}
 	s.stop()
 	require.Equal(s, good, db.stored)
-	require.ElementsMatch(s, poison, s.log.records)
+	require.ElementsMatch(s, poison, discardedIn(&s.log))
 }
 
 func TestSinkWithAPrimaryKeyGetsPastABadRecordOnKafka(t *testing.T) {

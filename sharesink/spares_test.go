@@ -81,11 +81,11 @@ func TestOutageAfterTheWindowHasFilledLosesNothing(t *testing.T) {
 				db.isDown.Store(false)
 				// Record 5 will then have failed for RetryFor, but mostly in the outage.
 				time.Sleep(40 * time.Second) // the bubble's clock
-				require.Empty(s, s.log.records)
+				require.Empty(s, discardedIn(&s.log))
 				isRepaired.Store(true)
 				s.requireAfter(3*time.Minute, 399, 1)
 				s.stop()
-				require.Equal(s, []string{"0:3"}, s.log.records)
+				require.Equal(s, []string{"0:3"}, discardedIn(&s.log))
 			})
 		})
 	}
@@ -126,7 +126,7 @@ func TestOutageOfOneShardForMinutesLosesNothing(t *testing.T) {
 		s.produceInBatches(400)
 		s.start(db.insert)
 		time.Sleep(3 * time.Minute) // the bubble's clock
-		require.Empty(s, s.log.records)
+		require.Empty(s, discardedIn(&s.log))
 		isRepaired.Store(true)
 		s.requireAfter(time.Minute, 400, 0)
 		s.stop()
@@ -140,7 +140,7 @@ func TestSinkNamesRecordErrorsIfTheWindowHasOnlyBadRecords(t *testing.T) {
 		s.start(db.insert)
 		s.requireAfter(10*time.Minute, 0, 0)
 		require.NoError(s, s.worker.stop())
-		require.Positive(s, s.log.namedRecordErrors.Load())
+		require.Positive(s, s.log.Count("RecordErrors"))
 		require.Empty(s, db.stored, "a record from beyond the window would later fail on its primary key")
 	})
 }
@@ -181,8 +181,8 @@ func TestQuietSinkWithAPrimaryKeyHoldsBackAndDiscardsNoGoodRecord(t *testing.T) 
 		s.produce(1)
 		s.requireAfter(30*time.Second, 10, 1)
 		s.stop()
-		require.Equal(s, []string{"0:3"}, s.log.records)
-		require.Zero(s, s.log.namedRecordErrors.Load(), "the window is not full")
+		require.Equal(s, []string{"0:3"}, discardedIn(&s.log))
+		require.Zero(s, s.log.Count("RecordErrors"), "the window is not full")
 	})
 }
 
@@ -222,8 +222,8 @@ func TestTasksWithAPrimaryKeyDiscardOnlyBadRecordsAmongOutages(t *testing.T) {
 			time.Sleep(20 * time.Second) // the bubble's clock
 		}
 		require.NoError(s, s.worker.stop())
-		require.NotEmpty(s, s.log.records)
-		for _, discarded := range s.log.records {
+		require.NotEmpty(s, discardedIn(&s.log))
+		for _, discarded := range discardedIn(&s.log) {
 			n, _ := strconv.Atoi(strings.TrimPrefix(discarded, "0:"))
 			require.True(s, db.isPoison(n), "record %d is good", n)
 		}
@@ -271,7 +271,7 @@ func TestOutageThatOnlyASpareHasMetDoesNotCountAgainstARecord(t *testing.T) {
 		s.produce(20)
 		// Record 3 will then have failed for RetryFor, but mostly in the outage.
 		time.Sleep(40 * time.Second) // the bubble's clock
-		require.Empty(s, s.log.records)
+		require.Empty(s, discardedIn(&s.log))
 		s.requireAfter(2*time.Minute, 119, 1)
 		s.stop()
 	})

@@ -169,29 +169,3 @@ func (h *hooks) of(op string) []sharesink.Failure {
 	}
 	return fs
 }
-
-// logs is a logger that keeps its warnings.
-type logs struct {
-	mu    sync.Mutex
-	lines []string
-}
-
-func (*logs) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (l *logs) Log(_ kgo.LogLevel, msg string, _ ...any) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.lines = append(l.lines, msg)
-}
-
-func (l *logs) count(msg string) int {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	n := 0
-	for _, line := range l.lines {
-		if line == msg {
-			n++
-		}
-	}
-	return n
-}

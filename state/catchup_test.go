@@ -73,7 +73,7 @@ func TestALoadedViewHasKeysThatWereReplacedDuringItsLoad(t *testing.T) {
 		k.slowFetches(time.Second)
 		release()
 		k.requireKeys(v, "first", "a")
-		require.Empty(k, k.log.String())
+		require.Empty(k, warningsIn(&k.log))
 	}, compacted)
 }
 
@@ -164,8 +164,8 @@ func TestAViewOfABusyTopicLoadsAfterABoundedNumberOfRounds(t *testing.T) {
 				v := k.newView()
 				k.run(v)
 				pass(20 * c.fetchTime)
-				require.True(k, v.Status().Loaded, k.log.String())
-				require.Contains(k, k.log.String(), behindWarning)
+				require.True(k, v.Status().Loaded, warningsIn(&k.log))
+				require.Contains(k, warningsIn(&k.log), behindWarning)
 			}, c.configs...)
 		})
 	}

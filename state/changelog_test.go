@@ -102,7 +102,7 @@ func TestAcceptOffsetsDoesNotAcceptARestoreThatAChangeHasInterrupted(t *testing.
 		w := k.start(newTable(state.AcceptOffsets())).restores(1)
 		k.recreate(changelog, "cleanup.policy=compact")
 		require.ErrorIs(k, w.failure(), state.ErrMismatch)
-		require.NotContains(k, k.log.String(), "continuing because")
+		require.NotContains(k, warningsIn(&k.log), "continuing because")
 	})
 }
 
@@ -140,9 +140,9 @@ func TestARunningLoopReportsARetentionAndContinues(t *testing.T) {
 	withTable(t, func(k *kit) {
 		w := k.start(newTable()).restores(2)
 		pass(2 * time.Minute)
-		require.Empty(k, k.log.String())
+		require.Empty(k, warningsIn(&k.log))
 		k.configure(changelog, "cleanup.policy", "compact,delete")
-		w.await("the report", func() bool { return strings.Contains(k.log.String(), "retention would delete values") })
+		w.await("the report", func() bool { return strings.Contains(warningsIn(&k.log), "retention would delete values") })
 		k.write(0, "a")
 		w.commits(1).stop()
 	})

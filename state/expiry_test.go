@@ -59,7 +59,7 @@ func TestOnlyRetentionMayDeleteValuesThatHadNotExpiredAtTheLastCommit(t *testing
 		k.process(newTable(expiry), "a", "b")
 		k.deleteRecords(changelog, 1)
 		require.ErrorIs(k, k.start(newTable(expiry)).failure(), state.ErrMismatch)
-		require.Contains(k, k.log.String(), "missing DESCRIBE_CONFIGS")
+		require.Contains(k, warningsIn(&k.log), "missing DESCRIBE_CONFIGS")
 		pass(time.Minute)
 		k.process(newTable(expiry), "a")
 		require.Equal(k, []string{"a=1", "b=1", "a=1"}, k.outputs())
@@ -87,7 +87,7 @@ func TestARestoreSkipsExpiredRecords(t *testing.T) {
 func TestExpiryWithoutRetentionWarns(t *testing.T) {
 	withTable(t, func(k *kit) {
 		k.process(newTable(state.ExpireAfter(time.Hour)), "a")
-		require.Contains(k, k.log.String(), "keeps expired values forever")
+		require.Contains(k, warningsIn(&k.log), "keeps expired values forever")
 	})
 }
 

@@ -2,7 +2,6 @@ package state_test
 
 import (
 	"context"
-	"fmt"
 	"strconv"
 	"strings"
 	"sync"
@@ -30,7 +29,7 @@ type kit struct {
 
 	cluster *txntest.Cluster // nil outside a bubble
 	writer  *kgo.Client
-	log     lines
+	log     testkit.Log
 }
 
 func newKit(k *testkit.Kit) *kit {
@@ -160,25 +159,15 @@ func (k *kit) requireContents(v *view, want ...string) {
 	require.EqualValues(k, len(strings.Join(want, ""))-len(want), st.Bytes)
 }
 
-// lines is a logger that keeps the warnings of views and tables.
-type lines struct {
-	mu   sync.Mutex
-	text strings.Builder
-}
-
-func (*lines) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (l *lines) Log(level kgo.LogLevel, msg string, keyvals ...any) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	isOfTable := strings.Contains(fmt.Sprint(msg, keyvals), "changelog")
-	if strings.HasPrefix(msg, "the view") || isOfTable {
-		kgo.BasicLogger(&l.text, level, nil).Log(level, msg, keyvals...)
+// warningsIn returns what views and tables have logged, without the lines of loops and clients.
+func warningsIn(log *testkit.Log) string {
+	var lines []string
+	for _, e := range log.Entries() {
+		isOfView := strings.HasPrefix(e.Message, "the view")
+		isOfTable := strings.Contains(e.Line, "changelog")
+		if isOfView || isOfTable {
+			lines = append(lines, e.Line)
+		}
 	}
-}
-
-func (l *lines) String() string {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.text.String()
+	return strings.Join(lines, "\n")
 }

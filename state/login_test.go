@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -24,7 +25,7 @@ func TestViewStaysCurrentWhileLoginsAreRejected(t *testing.T) {
 		writer, err := kgo.NewClient(cluster.Opts()...)
 		require.NoError(t, err)
 		defer writer.Close()
-		var log lines
+		var log testkit.Log
 		nc, err := cluster.NewClient(kgo.WithLogger(&log))
 		require.NoError(t, err)
 		defer nc.Close()
@@ -51,7 +52,7 @@ func TestViewStaysCurrentWhileLoginsAreRejected(t *testing.T) {
 		})
 		requireCurrent(3 * time.Minute)
 		require.Positive(t, rejected.Hits())
-		require.Contains(t, log.String(), kerr.SaslAuthenticationFailed.Message)
+		require.Contains(t, warningsIn(&log), kerr.SaslAuthenticationFailed.Message)
 
 		rejected.Remove()
 		requireCurrent(10 * time.Second)

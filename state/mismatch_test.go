@@ -163,7 +163,7 @@ func TestAcceptOffsetsAdoptsATableOnce(t *testing.T) {
 		w := k.start(newTable(state.AcceptOffsets())).restores(2)
 		pass(time.Second)
 		w.stop()
-		require.Contains(k, k.log.String(), "restoring partition 0")
+		require.Contains(k, warningsIn(&k.log), "restoring partition 0")
 		k.start(newTable()).restores(2).stop()
 
 		k.write(0, "a")

@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -22,7 +23,7 @@ func TestViewFollowsAgainAfterAnOversizedFetch(t *testing.T) {
 		writer, err := kgo.NewClient(append(cluster.Opts(), kgo.ProducerBatchCompression(kgo.NoCompression()))...)
 		require.NoError(t, err)
 		defer writer.Close()
-		var log lines
+		var log testkit.Log
 		nc, err := cluster.NewClient(kgo.WithLogger(&log))
 		require.NoError(t, err)
 		defer nc.Close()
@@ -40,7 +41,7 @@ func TestViewFollowsAgainAfterAnOversizedFetch(t *testing.T) {
 		write("large", 2*limit)
 		pass(time.Minute)
 		require.NoError(t, v.Sync(ctx))
-		require.Contains(t, log.String(), "BrokerMaxReadBytes")
+		require.Contains(t, warningsIn(&log), "BrokerMaxReadBytes")
 		for i, key := range []string{"a", "b", "c"} {
 			write(key, 1)
 			pass(time.Second)

@@ -29,13 +29,13 @@ func TestViewServesThroughAnOutageAndSaysHowStaleItIs(t *testing.T) {
 		require.Error(k, v.Status().Err)
 		require.False(k, v.Status().SyncedAt.After(before))
 		require.ErrorIs(k, v.Sync(k.Within(time.Minute)), context.DeadlineExceeded)
-		require.Contains(k, k.log.String(), "falling behind")
+		require.Contains(k, warningsIn(&k.log), "falling behind")
 
 		k.Net.UpAll()
 		require.NoError(k, v.Sync(k.Ctx()))
 		k.requireContents(v, "a=2")
 		require.NoError(k, v.Status().Err)
-		require.NotContains(k, k.log.String(), "loads its topic again")
+		require.NotContains(k, warningsIn(&k.log), "loads its topic again")
 	})
 }
 
@@ -76,7 +76,7 @@ func TestRecreatedTopicIsLoadedAgain(t *testing.T) {
 		end(kgo.TryCommit)
 		require.NoError(k, v.Sync(k.Ctx()))
 		k.requireContents(v, "a=1", "b=1", "c=1")
-		require.Contains(k, k.log.String(), "recreated")
+		require.Contains(k, warningsIn(&k.log), "recreated")
 	})
 }
 
@@ -107,7 +107,7 @@ func TestViewLoadsAgainIfTheLogHasShrunk(t *testing.T) {
 		})
 		require.NoError(k, v.Sync(k.Ctx()))
 		require.Positive(k, shrunk.Hits())
-		require.Contains(k, k.log.String(), "has lost records")
+		require.Contains(k, warningsIn(&k.log), "has lost records")
 	})
 }
 
@@ -123,7 +123,7 @@ func TestViewThatMayHaveMissedATombstoneLoadsAgain(t *testing.T) {
 		k.Net.UpAll()
 		require.NoError(k, v.Sync(k.Ctx()))
 		k.requireContents(v, "b=1")
-		require.Contains(k, k.log.String(), "delete.retention.ms")
+		require.Contains(k, warningsIn(&k.log), "delete.retention.ms")
 	}, shortTombstones...)
 }
 
@@ -140,7 +140,7 @@ func TestFailedLookupOfTheRetentionDoesNotPreventAReload(t *testing.T) {
 		k.Net.UpAll()
 		require.NoError(k, v.Sync(k.Ctx()))
 		require.Equal(k, 1, failed.Hits())
-		require.Contains(k, k.log.String(), "delete.retention.ms")
+		require.Contains(k, warningsIn(&k.log), "delete.retention.ms")
 	}, shortTombstones...)
 }
 
@@ -153,7 +153,7 @@ func TestViewThatMayNotReadTheRetentionAssumesTheDefault(t *testing.T) {
 		pass(time.Minute)
 		k.Net.UpAll()
 		require.NoError(k, v.Sync(k.Ctx()))
-		require.NotContains(k, k.log.String(), "loads its topic again")
+		require.NotContains(k, warningsIn(&k.log), "loads its topic again")
 	}, shortTombstones...)
 }
 
@@ -171,7 +171,7 @@ func TestHealthyViewLoadsOnceAndSendsLittle(t *testing.T) {
 				require.Equal(k, goals, k.Requests(kmsg.ListOffsets))
 				require.Zero(k, k.Requests(kmsg.DescribeConfigs))
 				require.LessOrEqual(k, k.Requests(kmsg.Fetch), 61, "one for each FetchMaxWait")
-				require.Empty(k, k.log.String())
+				require.Empty(k, warningsIn(&k.log))
 				k.requireContents(v, "a=1")
 			}, "cleanup.policy=compact", "delete.retention.ms="+retention)
 		})
@@ -220,7 +220,7 @@ func TestLongTransactionCausesNoReload(t *testing.T) {
 		pass(2 * time.Minute)
 		end(kgo.TryCommit)
 		require.NoError(k, v.Sync(k.Ctx()))
-		require.NotContains(k, k.log.String(), "loads its topic again")
+		require.NotContains(k, warningsIn(&k.log), "loads its topic again")
 	}, shortTombstones...)
 }
 
@@ -273,7 +273,7 @@ func TestViewThatAlwaysLoadsTooSlowlyWarnsAndContinues(t *testing.T) {
 		k.write(0, "a=1")
 		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Delay, Delay: 9 * time.Second, Times: faultnet.Forever})
 		k.requireContents(k.loadedView(), "a=1")
-		require.Contains(k, k.log.String(), "raise that setting")
+		require.Contains(k, warningsIn(&k.log), "raise that setting")
 	}, "cleanup.policy=compact", "delete.retention.ms=4000")
 }
 
@@ -297,7 +297,7 @@ func TestViewLoadsAgainIfANewLeaderLacksItsRecords(t *testing.T) {
 				require.NoError(k, k.cluster.MoveLeader(k.Topic, 0, 1))
 				pass(time.Minute)
 				require.Positive(k, validated.Hits())
-				require.Equal(k, isTruncated, strings.Contains(k.log.String(), "has lost records"), k.log.String())
+				require.Equal(k, isTruncated, strings.Contains(warningsIn(&k.log), "has lost records"), warningsIn(&k.log))
 				k.requireContents(v, "a=1")
 			})
 		})

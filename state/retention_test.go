@@ -66,7 +66,7 @@ func TestARestoreReadsFromTheStartIfTheLookupByTimeFindsNothing(t *testing.T) {
 				require.Positive(k, lookups.Hits())
 				require.Equal(k, "a=3", k.lastOutput())
 				require.Equal(k, 2*ofOneAttempt, ends.Hits(), "the first attempt must pass its check")
-				require.Empty(k, k.log.String())
+				require.Empty(k, warningsIn(&k.log))
 			}, state.ExpireAfter(30*day))
 		})
 	}
@@ -184,16 +184,16 @@ func TestOnlyRetentionExcusesMissingValues(t *testing.T) {
 				after := newTable(expiryOf(c.after)...)
 				if !c.isExcused {
 					require.ErrorIs(k, k.start(after).failure(), state.ErrMismatch)
-					require.NotContains(k, k.log.String(), deletedWarning)
+					require.NotContains(k, warningsIn(&k.log), deletedWarning)
 					return
 				}
 				w := k.start(after).restores(2)
 				pass(time.Second) // for the new checkpoint
 				w.stop()
-				require.NotContains(k, k.log.String(), "checking again")
+				require.NotContains(k, warningsIn(&k.log), "checking again")
 				k.process(after, "a")
 				require.Equal(k, "a=1", k.lastOutput())
-				require.Equal(k, 1, strings.Count(k.log.String(), deletedWarning), "only the first restore lacks keys")
+				require.Equal(k, 1, strings.Count(warningsIn(&k.log), deletedWarning), "only the first restore lacks keys")
 			}, expiryOf(c.before)...)
 		})
 	}
@@ -230,7 +230,7 @@ func TestRetentionDoesNotExcuseAFormerLeadersHighWatermark(t *testing.T) {
 		k.process(expiring(day), "b")
 		require.Equal(k, 3, stale.Hits())
 		require.Equal(k, "b=2", k.lastOutput())
-		require.NotContains(k, k.log.String(), deletedWarning)
+		require.NotContains(k, warningsIn(&k.log), deletedWarning)
 	})
 }
 
@@ -243,7 +243,7 @@ func TestExpiryCanBeAddedToTheProgramBeforeTheTopic(t *testing.T) {
 		k.deleteFirstValue()
 		k.process(expiring(time.Minute), "old", "young")
 		require.Equal(k, []string{"old=1", "young=1", "old=1", "young=2"}, k.outputs())
-		require.NotContains(k, k.log.String(), deletedWarning)
+		require.NotContains(k, warningsIn(&k.log), deletedWarning)
 	})
 }
 
@@ -258,12 +258,12 @@ func TestInputThatIsOlderThanTheExpiryWarnsOnce(t *testing.T) {
 		writeAt(time.Now().Add(-59 * time.Minute))
 		writeAt(time.UnixMilli(-1)) // no timestamp
 		w.commits(2)
-		require.NotContains(k, k.log.String(), warning)
+		require.NotContains(k, warningsIn(&k.log), warning)
 		for committed := range int64(2) {
 			writeAt(time.Now().Add(-61 * time.Minute))
 			w.commits(3 + committed)
 			pass(10 * time.Minute)
 		}
-		require.Equal(k, 1, strings.Count(k.log.String(), warning))
+		require.Equal(k, 1, strings.Count(warningsIn(&k.log), warning))
 	}, state.ExpireAfter(time.Hour))
 }

@@ -48,7 +48,7 @@ func TestViewHasTheLatestCommittedValues(t *testing.T) {
 			k.begin("-5", 0, "b=aborted")(kgo.TryAbort)
 			require.NoError(t, v.Sync(k.Ctx()))
 			k.requireContents(v, "b=1", "c=1", "empty=", "=no name")
-			require.Empty(t, k.log.String())
+			require.Empty(t, warningsIn(&k.log))
 		})
 	}
 }
@@ -86,7 +86,7 @@ func TestLoadAndSyncWaitForRecordsBehindAnOpenTransaction(t *testing.T) {
 			require.Positive(k, open.ProducerID)
 		}
 		require.False(k, loading.Status().Loaded)
-		require.Contains(k, k.log.String(), `an open transaction of "t-slow" hides partition 1 from offset 1 on`)
+		require.Contains(k, warningsIn(&k.log), `an open transaction of "t-slow" hides partition 1 from offset 1 on`)
 
 		end(kgo.TryAbort)
 		require.NoError(k, running.Sync(k.Ctx()))
@@ -111,7 +111,7 @@ func TestOverlappingTransactionsAreNoTrouble(t *testing.T) {
 			require.NoError(k, v.Status().Err)
 		}
 		require.WithinDuration(k, time.Now(), v.Status().SyncedAt, 15*time.Second)
-		require.Empty(k, k.log.String())
+		require.Empty(k, warningsIn(&k.log))
 	})
 }
 
@@ -333,7 +333,7 @@ func TestViewLoadsALogWhoseFirstRecordsAreDeleted(t *testing.T) {
 		k.write(1, "d=1")
 		pass(time.Second)
 		k.requireContents(v, "b=1", "d=1")
-		require.Empty(k, k.log.String())
+		require.Empty(k, warningsIn(&k.log))
 	})
 }
 

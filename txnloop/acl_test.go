@@ -38,7 +38,7 @@ func (s setup) denying(topic string, ops ...kmsg.ACLOperation) setup {
 func (k *kit) userProcess() *process {
 	p := k.process()
 	nc, err := netclient.New(kgo.SeedBrokers(k.raw.OptValue(kgo.SeedBrokers).([]string)...), kgo.Dialer(p.net.Dial),
-		kgo.SASL(plain.Auth{User: "user", Pass: "secret"}.AsMechanism()), kgo.WithLogger(p), netclient.WithHooks(p))
+		kgo.SASL(plain.Auth{User: "user", Pass: "secret"}.AsMechanism()), kgo.WithLogger(&p.log), netclient.WithHooks(p))
 	require.NoError(k, err)
 	k.Cleanup(nc.Close)
 	p.nc = nc

@@ -21,7 +21,7 @@ import (
 // processWith is kit.process with more hooks.
 func (k *kit) processWith(hooks ...kgo.Hook) *process {
 	p := k.process()
-	p.nc = k.client(kgo.Dialer(p.net.Dial), kgo.WithLogger(p), netclient.WithHooks(p), netclient.WithHooks(hooks...))
+	p.nc = k.client(kgo.Dialer(p.net.Dial), kgo.WithLogger(&p.log), netclient.WithHooks(p), netclient.WithHooks(hooks...))
 	return p
 }
 

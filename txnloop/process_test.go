@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnloop"
@@ -28,9 +29,9 @@ type process struct {
 	cancel context.CancelFunc
 	ended  chan struct{}
 	err    error
+	log    testkit.Log
 
 	mu       sync.Mutex
-	lines    []string
 	commits  []txnloop.Commit
 	failures []txnloop.Failure
 }
@@ -39,7 +40,7 @@ func (k *kit) process() *process {
 	dial := k.raw.OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))
 	p := &process{k: k, net: faultnet.New(faultnet.WithDialer(dial)), ended: make(chan struct{})}
 	k.Cleanup(p.net.Close)
-	p.nc = k.client(kgo.Dialer(p.net.Dial), kgo.WithLogger(p), netclient.WithHooks(p))
+	p.nc = k.client(kgo.Dialer(p.net.Dial), kgo.WithLogger(&p.log), netclient.WithHooks(p))
 	return p
 }
 
@@ -91,19 +92,8 @@ func (p *process) inject(key kmsg.Key, a faultnet.Action, times int, code int16)
 	return p.net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Action: a, Times: times, Code: code})
 }
 
-func (*process) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (p *process) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.lines = append(p.lines, fmt.Sprint(msg, keyvals))
-}
-
-func (p *process) said(word string) []string {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(p.lines), func(line string) bool { return !strings.Contains(line, word) })
-}
+// said returns the warnings that contain text.
+func (p *process) said(text string) []string { return p.log.Lines(text) }
 
 func (p *process) OnLoopCommit(c txnloop.Commit) {
 	p.mu.Lock()

@@ -39,7 +39,7 @@ func TestFetchQuotaDropsNoRecords(t *testing.T) {
 				k.producePadded(tt.rate / 25) // 40 seconds' worth
 				k.embedded.SetFetchQuota("limited", tt.rate)
 				p := k.process()
-				p.nc = k.client(kgo.ClientID("limited"), kgo.WithLogger(p))
+				p.nc = k.client(kgo.ClientID("limited"), kgo.WithLogger(&p.log))
 				p.run(k.source(), k.mirror, txnloop.Members(tt.members), txnloop.DeadLetters(k.letters))
 				for began := time.Now(); p.Stats().Records < int64(k.sent); k.pass(time.Second) {
 					require.Less(k, time.Since(began), 10*time.Minute, "records are missing")

@@ -61,8 +61,8 @@ func TestFirstReplayForEachOtherGroupIsLogged(t *testing.T) {
 		k.eventually("all is committed", func() bool { return p.Stats().Records == 7 })
 		require.EqualValues(k, 4, p.Stats().PassedOver)
 		require.Len(k, p.said("passing over"), 2)
-		require.Len(k, p.said("replayed_for blue topic "+k.in+" partition 0 offset 2"), 1)
-		require.Len(k, p.said("replayed_for audit "), 1)
+		require.Len(k, p.said("replayed_for=blue topic="+k.in+" partition=0 offset=2"), 1)
+		require.Len(k, p.said("replayed_for=audit "), 1)
 
 		for i := range 120 {
 			k.replayFor(fmt.Sprint("group-", i), 1)

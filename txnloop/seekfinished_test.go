@@ -26,7 +26,7 @@ func (m *wireMeter) OnBrokerE2E(_ kgo.BrokerMetadata, key int16, e2e kgo.BrokerE
 
 func (k *kit) meteredProcess() (*process, *wireMeter) {
 	p, m := k.process(), new(wireMeter)
-	p.nc = k.client(kgo.Dialer(p.net.Dial), kgo.WithLogger(p), netclient.WithHooks(p, m))
+	p.nc = k.client(kgo.Dialer(p.net.Dial), kgo.WithLogger(&p.log), netclient.WithHooks(p, m))
 	return p, m
 }
 

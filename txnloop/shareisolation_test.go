@@ -142,7 +142,7 @@ func TestShareFetchDoesNotGrowInAnOutage(t *testing.T) {
 		var fetched fetchCounter
 		var handled atomic.Int64
 		p := k.process()
-		p.nc = k.client(kgo.WithLogger(p), kgo.WithHooks(&fetched))
+		p.nc = k.client(kgo.WithLogger(&p.log), kgo.WithHooks(&fetched))
 		p.run(k.source(), txnloop.Each(func(_ context.Context, _ *txnloop.Tx, r *kgo.Record) error {
 			if r.Offset > handled.Load() {
 				handled.Store(r.Offset)

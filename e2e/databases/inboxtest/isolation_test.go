@@ -4,7 +4,6 @@ import (
 	"context"
 	"database/sql"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
@@ -192,11 +191,7 @@ func TestLogNamesBothWaysToBatchesOnce(t *testing.T) {
 		k.withDefaults()
 		k.produce(30)
 		k.start(k.handler(apply), txnloop.MaxRecords(5)).finish()
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		lines := slices.DeleteFunc(slices.Clone(k.lines), func(line string) bool {
-			return !strings.Contains(line, "begin at READ COMMITTED, or set inbox.BatchAtAnyIsolation")
-		})
+		lines := k.log.Lines("begin at READ COMMITTED, or set inbox.BatchAtAnyIsolation")
 		if slices.Contains(innoDB, k.d.Kind) {
 			require.Len(k, lines, 1)
 		} else {

@@ -27,6 +27,7 @@ import (
 
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/inbox"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
@@ -234,10 +235,10 @@ type loopKit struct {
 	isShare              bool
 	claimLog             string // connect sets the default
 	partitions, produced int
+	log                  testkit.Log
 
 	mu       sync.Mutex
 	failures []error
-	lines    []string
 }
 
 // onGroups runs test on each database with each kind of group.
@@ -292,18 +293,10 @@ func (k *loopKit) connect(opts []kgo.Opt) {
 }
 
 func (k *loopKit) client(opts []kgo.Opt) *netclient.Client {
-	nc, err := netclient.New(append(slices.Clip(opts), kgo.WithLogger(k), netclient.WithHooks(k))...)
+	nc, err := netclient.New(append(slices.Clip(opts), kgo.WithLogger(&k.log), netclient.WithHooks(k))...)
 	require.NoError(k, err)
 	k.Cleanup(nc.Close)
 	return nc
-}
-
-func (*loopKit) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (k *loopKit) Log(_ kgo.LogLevel, msg string, keyvals ...any) {
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.lines = append(k.lines, fmt.Sprint(msg, keyvals))
 }
 
 func (k *loopKit) OnLoopFailure(f txnloop.Failure) {
@@ -321,11 +314,7 @@ func (k *loopKit) failed(text string) []error {
 
 func (k *loopKit) awaitLine(text string) {
 	k.Helper()
-	k.await("a warning with "+text, func() bool {
-		k.mu.Lock()
-		defer k.mu.Unlock()
-		return slices.ContainsFunc(k.lines, func(line string) bool { return strings.Contains(line, text) })
-	})
+	k.await("a warning with "+text, func() bool { return k.log.Count(text) > 0 })
 }
 
 // produce writes the next n numbers to the partitions in turn, and returns them as they will be read.
@@ -364,9 +353,7 @@ func (k *loopKit) start(h txnloop.Handler, opts ...txnloop.Opt) running {
 		_ = r.wait()
 		if k.Failed() {
 			k.T.Logf("failures: %.3000v", fmt.Sprint(k.failed("")))
-			k.mu.Lock()
-			defer k.mu.Unlock()
-			k.T.Logf("warnings: %.3000v", fmt.Sprint(k.lines))
+			k.T.Logf("warnings: %.3000v", fmt.Sprint(k.log.Lines()))
 		}
 	})
 	return r

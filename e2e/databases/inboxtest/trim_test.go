@@ -228,7 +228,7 @@ func TestBackgroundTrimLogsAPanicAndContinues(t *testing.T) {
 		k.produce(1)
 		loop.awaitRecords(1)
 		mustPanic.Store(true) // only the trimming begins transactions now
-		k.awaitLine("cannot trim marks[group billing err the handler panicked: bug in Begin")
+		k.awaitLine("cannot trim marks group=billing err=the handler panicked: bug in Begin")
 		k.produce(1)
 		loop.awaitRecords(2)
 		k.await("the marks to be trimmed", func() bool { return k.marks() == floorRow })

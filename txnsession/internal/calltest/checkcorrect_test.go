@@ -27,7 +27,7 @@ func (p *program) checkOutput(topics ...string) {
 func (p *process) checkIsQuiet() {
 	isAllowed := p.allowedWarning != ""
 	for _, line := range p.log.all() {
-		if isAllowed && strings.HasPrefix(line.message, p.allowedWarning) {
+		if isAllowed && strings.HasPrefix(line.Message, p.allowedWarning) {
 			isAllowed = false
 			continue
 		}

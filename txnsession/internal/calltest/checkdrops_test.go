@@ -45,9 +45,9 @@ func (m *model) checkDropsAreLogged() {
 	}
 	last := make(map[string]time.Time) // by message, which names the cause
 	for _, line := range lines {
-		if at, ok := last[line.message]; ok && line.at.Sub(at) < time.Minute {
-			m.Errorf("noisy log: repeated after %v: %v", line.at.Sub(at), line)
+		if at, ok := last[line.Message]; ok && line.At.Sub(at) < time.Minute {
+			m.Errorf("noisy log: repeated after %v: %v", line.At.Sub(at), line)
 		}
-		last[line.message] = line.at
+		last[line.Message] = line.At
 	}
 }

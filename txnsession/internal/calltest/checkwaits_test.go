@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/testkit"
 )
 
 const (
@@ -23,7 +25,7 @@ func (m *model) checkWaitsAreLogged() {
 			m.Errorf("ignored deadline: %v", c)
 		}
 		isLong := c.took() >= longWait
-		var explanations []logLine
+		var explanations []testkit.LogEntry
 		switch {
 		case m.seen.note("a promise blocks for a minute", isLong && c.op == opPromise):
 			explanations = promises
@@ -41,6 +43,6 @@ func (m *model) checkWaitsAreLogged() {
 }
 
 // linesOfFaults returns the warnings that may explain a wait for the cluster.
-func (m *model) linesOfFaults() []logLine {
-	return slices.DeleteFunc(m.log.find(kgo.LogLevelWarn, ""), func(l logLine) bool { return m.wasHealthyUntil(l.at) })
+func (m *model) linesOfFaults() []testkit.LogEntry {
+	return slices.DeleteFunc(m.log.find(kgo.LogLevelWarn, ""), func(l testkit.LogEntry) bool { return m.wasHealthyUntil(l.At) })
 }

@@ -147,7 +147,7 @@ func (w *world) printHistory() {
 			}
 		}
 	}
-	for _, line := range w.log.lines {
+	for _, line := range w.log.all() {
 		fmt.Fprintln(w.Output(), line)
 	}
 }

@@ -1,13 +1,13 @@
 package calltest_test
 
 import (
-	"fmt"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/testkit"
 )
 
 // The beginnings of the messages that the checks look for.
@@ -28,53 +28,23 @@ const (
 	lastDeliveryMessage = "a record is unfinished in what may be its last delivery"
 )
 
-// logbook keeps the library's warnings and errors.
-type logbook struct {
-	mu    sync.Mutex
-	lines []logLine
-}
-
-type logLine struct {
-	at               time.Time
-	level            kgo.LogLevel
-	message, details string
-}
-
-func (l logLine) String() string {
-	return fmt.Sprint(l.at.UTC().Format(clockFormat), " ", l.level, " ", l.message, " ", l.details)
-}
-
-func (*logbook) Level() kgo.LogLevel { return kgo.LogLevelWarn }
-
-func (b *logbook) Log(level kgo.LogLevel, message string, keyvals ...any) {
-	if level > kgo.LogLevelWarn {
-		return
-	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.lines = append(b.lines, logLine{time.Now(), level, message, fmt.Sprintf("%v", keyvals)})
-}
+// logbook searches the library's warnings and errors by their messages.
+type logbook struct{ logger testkit.Log }
 
 // find returns the lines of a level whose message begins with prefix.
-func (b *logbook) find(level kgo.LogLevel, prefix string) []logLine {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(b.lines), func(l logLine) bool {
-		return l.level != level || !strings.HasPrefix(l.message, prefix)
+func (b *logbook) find(level kgo.LogLevel, prefix string) []testkit.LogEntry {
+	return slices.DeleteFunc(b.all(), func(l testkit.LogEntry) bool {
+		return l.Level != level || !strings.HasPrefix(l.Message, prefix)
 	})
 }
 
 // containing returns the lines whose message contains text.
-func (b *logbook) containing(text string) []logLine {
-	return slices.DeleteFunc(b.all(), func(l logLine) bool { return !strings.Contains(l.message, text) })
+func (b *logbook) containing(text string) []testkit.LogEntry {
+	return slices.DeleteFunc(b.all(), func(l testkit.LogEntry) bool { return !strings.Contains(l.Message, text) })
 }
 
-func (b *logbook) all() []logLine {
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	return slices.Clone(b.lines)
-}
+func (b *logbook) all() []testkit.LogEntry { return b.logger.Entries() }
 
-func hasLineBetween(lines []logLine, from, to time.Time) bool {
-	return slices.ContainsFunc(lines, func(l logLine) bool { return !l.at.Before(from) && !l.at.After(to) })
+func hasLineBetween(lines []testkit.LogEntry, from, to time.Time) bool {
+	return slices.ContainsFunc(lines, func(l testkit.LogEntry) bool { return !l.At.Before(from) && !l.At.After(to) })
 }

@@ -61,7 +61,7 @@ func (s *scene) printStory() {
 
 // committedValues returns how often a read_committed consumer sees each value.
 func (s *scene) committedValues(topics ...string) map[string]int {
-	pause(time.Second) // for the markers
+	testkit.Pause(time.Second) // for the markers
 	counts := make(map[string]int)
 	for _, topic := range topics {
 		records, err := s.cluster.ReadCommitted(s.Context(), topic)
@@ -94,7 +94,7 @@ func (s *scene) newProcess(role string) *process {
 	p.life, p.die = context.WithCancel(context.Background())
 	p.inject(faultnet.CutBefore, p.isDead)
 	var err error
-	p.client, err = s.cluster.NewClient(kgo.WithLogger(p.log), kgo.Dialer(p.net.Dial))
+	p.client, err = s.cluster.NewClient(kgo.WithLogger(&p.log.logger), kgo.Dialer(p.net.Dial))
 	require.NoError(s, err)
 	s.Cleanup(p.kill)
 

@@ -97,7 +97,7 @@ func newWorld(t *testing.T, seed uint64, seen *coverage) *world {
 	w.kit = &testkit.Kit{T: t, Seeds: w.cluster.ListenAddrs(), Dial: testkit.DialerOf(t, w.cluster.Opts())}
 	w.kit.NewNet()
 	w.shapeNetwork()
-	w.client = w.kit.Client(kgo.WithLogger(w.log), netclient.WithHooks(w.metrics, recordHooks{w}))
+	w.client = w.kit.Client(kgo.WithLogger(&w.log.logger), netclient.WithHooks(w.metrics, recordHooks{w}))
 
 	var err error
 	w.pool, err = txnsession.NewPool(w.client, "pool", w.poolSize, txnsession.TransactionTimeout(w.timeout))
@@ -175,7 +175,7 @@ func (w *world) awaitCalls() {
 		if time.Now().After(giveUp) {
 			w.Fatalf("hang: these calls never returned: %v", w.unfinishedCalls())
 		}
-		pause(wait)
+		testkit.Pause(wait)
 	}
 }
 
@@ -195,7 +195,7 @@ func (w *world) shutDown() []*kgo.Record {
 	w.closeAll()
 	w.client.Close()
 	w.cluster.Advance(2 * w.timeout)
-	pause(time.Second) // for the markers
+	testkit.Pause(time.Second) // for the markers
 	var committed []*kgo.Record
 	for _, topic := range topics {
 		records, err := w.cluster.ReadCommitted(w.kit.Ctx(), topic)
@@ -203,8 +203,4 @@ func (w *world) shutDown() []*kgo.Record {
 		committed = append(committed, records...)
 	}
 	return committed
-}
-
-func pause(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
 }
