@@ -27,7 +27,7 @@ func (c *Config) ReadOpts() error {
 	err := kgocompat.Inspect(c.Opts, func(r *kgocompat.Reader) {
 		c.settings = readSettings(r)
 		start = kgocompat.Read[kgo.Offset](r, kgo.ConsumeStartOffset)
-		readFetchLimits(r) // only to check the types, since the limits change while a client runs
+		checkLaterReads(r)
 	})
 	if err != nil {
 		return err
@@ -49,6 +49,14 @@ func readSettings(r *kgocompat.Reader) settings {
 		hasEagerBalancer: slices.ContainsFunc(balancers, func(b kgo.GroupBalancer) bool { return !b.IsCooperative() }),
 		hasNoResetOffset: kgocompat.IsNoReset(kgocompat.Read[kgo.Offset](r, kgo.ConsumeResetOffset)),
 	}
+}
+
+// checkLaterReads leaves an error in r if an option could not be read from a running client. The sizer reads the fetch
+// limits, which can change. txnsession reads the others to commit offsets, and a member would retry that forever.
+func checkLaterReads(r *kgocompat.Reader) {
+	readFetchLimits(r)
+	kgocompat.Read[string](r, kgo.ConsumerGroup)
+	kgocompat.Read[bool](r, kgo.DisableAutoCommit)
 }
 
 func readFetchLimits(r *kgocompat.Reader) fetchLimits {
