@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Config configures a run. Zero values mean the defaults.
@@ -121,7 +122,7 @@ func (r *run) newRand() *rand.Rand {
 // repeat calls step, with a pause before each call, until the run is over or step fails.
 func (r *run) repeat(ctx context.Context, interval time.Duration, step func(context.Context) error) error {
 	for !r.isOver() {
-		if err := pause(ctx, interval); err != nil {
+		if err := wait.SleepUnlessClosed(ctx, interval, nil); err != nil {
 			return err
 		}
 		if err := step(ctx); err != nil {

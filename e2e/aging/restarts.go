@@ -3,6 +3,8 @@ package aging
 import (
 	"context"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // restartUntilOver runs one process of the table's loop after another.
@@ -12,7 +14,7 @@ func (t *table) restartUntilOver(ctx context.Context) error {
 			return err
 		}
 		downtime := t.nextDowntime()
-		if err := pause(ctx, downtime); err != nil {
+		if err := wait.SleepUnlessClosed(ctx, downtime, nil); err != nil {
 			return err
 		}
 		hasEmptySegment, err := t.r.hasEmptyOldestSegment(ctx, t.changelog())
@@ -37,11 +39,11 @@ func (t *table) restartUntilOver(ctx context.Context) error {
 func (t *table) stayUp(ctx context.Context) error {
 	uptime := between(t.restarts, 2*time.Second, 12*time.Second)
 	if !t.seeksEmptySegment {
-		return pause(ctx, uptime)
+		return wait.SleepUnlessClosed(ctx, uptime, nil)
 	}
 	// The next cleaning merges an empty segment with its successor, so a restart at a random time would often miss it.
 	for began := time.Now(); time.Since(began) < uptime; {
-		if err := pause(ctx, 500*time.Millisecond); err != nil {
+		if err := wait.SleepUnlessClosed(ctx, 500*time.Millisecond, nil); err != nil {
 			return err
 		}
 		if isEmpty, err := t.r.hasEmptyOldestSegment(ctx, t.changelog()); isEmpty || err != nil {

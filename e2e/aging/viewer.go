@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/state"
 )
@@ -56,7 +57,7 @@ func (v *viewer) runView(ctx context.Context) error {
 		if err := v.checkLoad(ctx, view, beforeLoad); err != nil {
 			return err
 		}
-		if err := pause(ctx, between(v.random, 0, 5*time.Second)); err != nil {
+		if err := wait.SleepUnlessClosed(ctx, between(v.random, 0, 5*time.Second), nil); err != nil {
 			return err
 		}
 		return v.checkSync(ctx, view)

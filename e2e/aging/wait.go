@@ -12,15 +12,12 @@ import (
 // stallTimeout is how long the run waits for something that should take a few seconds.
 const stallTimeout = 2 * time.Minute
 
-// pause fails if ctx is done first.
-func pause(ctx context.Context, d time.Duration) error { return wait.SleepUnlessClosed(ctx, d, nil) }
-
 // await polls isDone. It fails after stallTimeout, with an error that names the event.
 func await(ctx context.Context, event string, isDone func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
 	for !isDone() {
-		if err := pause(ctx, 50*time.Millisecond); err != nil {
+		if err := wait.SleepUnlessClosed(ctx, 50*time.Millisecond, nil); err != nil {
 			return fmt.Errorf("waiting until %s: %w", event, err)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/readback"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -61,7 +62,7 @@ func (r *run) setUpChangelog(ctx context.Context) error {
 // records that disappear. Gaps between offsets would prove nothing, since markers and aborted records leave them too.
 func (r *run) watchCompaction(ctx context.Context) {
 	var before []*kgo.Record
-	for pause(ctx, 3*time.Second) {
+	for wait.Sleep(ctx, 3*time.Second) {
 		if r.counter(kills)+r.counter(nodeKills) == 0 {
 			continue
 		}

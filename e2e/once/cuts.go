@@ -5,6 +5,8 @@ import (
 	"math"
 	"math/rand/v2"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // longestRequest is how long a client waits for the response to a Produce. Most other requests
@@ -16,7 +18,7 @@ const longestRequest = 20 * time.Second
 func (r *run) cutNodes(ctx, input context.Context) error {
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 1))
 	end := time.Now().Add(r.cfg.Duration)
-	for round := 0; pause(input, r.cfg.CutNodeEvery); round++ {
+	for round := 0; wait.Sleep(input, r.cfg.CutNodeEvery); round++ {
 		if time.Now().After(end) && r.counter(shortCuts) > 0 && r.counter(longCuts) > 0 {
 			break // do not further delay loops that are behind schedule
 		}
@@ -37,7 +39,7 @@ func (r *run) cutNode(ctx context.Context, node int, kind Counter, lasts time.Du
 	if err := r.c.CutOff(node); err != nil {
 		return err
 	}
-	if pause(ctx, lasts) && r.c.Connections(node) > 0 {
+	if wait.Sleep(ctx, lasts) && r.c.Connections(node) > 0 {
 		r.add(kind, 1)
 	}
 	r.cfg.Log("node %d is reconnected", node)

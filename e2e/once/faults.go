@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const (
@@ -57,7 +59,7 @@ func (r *run) disturbWorkers(ctx, input context.Context) error {
 	var faults errgroup.Group
 	var taken [workers]atomic.Bool
 	began := time.Now()
-	for i := 0; pause(input, time.Until(began.Add(time.Duration(i+1)*faultEvery))); i++ {
+	for i := 0; wait.Sleep(input, time.Until(began.Add(time.Duration(i+1)*faultEvery))); i++ {
 		f, order := chooseFault(rng, i), rng.Perm(workers)
 		free := -1
 		if !await(input, r.cfg.Duration, func() bool {
@@ -112,7 +114,7 @@ func (r *run) inject(ctx, input context.Context, n int, f fault) error {
 	if err := p.Freeze(); err != nil {
 		return err
 	}
-	pause(ctx, f.lasts)
+	wait.Sleep(ctx, f.lasts)
 	if f.at == afterPoll { // the worker wakes with a record that another one has committed
 		await(ctx, overtakeLimit, func() bool { return r.isInOutput(held) })
 	}

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"slices"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // With [Config.Gaps], one key of each partition fails for the first part of each period. The periods
@@ -22,7 +24,7 @@ func areKeysFailing(now time.Time) bool { return now.Sub(now.Truncate(gapPeriod)
 
 // watchGaps counts what happens while keys fail, until ctx is done.
 func (r *run) watchGaps(ctx context.Context) {
-	for pause(ctx, 100*time.Millisecond) {
+	for wait.Sleep(ctx, 100*time.Millisecond) {
 		if now := time.Now(); areKeysFailing(now) {
 			r.watchGapsUntil(ctx, now.Truncate(gapPeriod).Add(gapTime))
 		}
@@ -35,7 +37,7 @@ func (r *run) watchGaps(ctx context.Context) {
 func (r *run) watchGapsUntil(ctx context.Context, end time.Time) {
 	firstGap := (int(r.inputsDue.Load())/keys + 1) * keys
 	var counted [groupPartitions]int
-	for killed := 0; pause(ctx, 250*time.Millisecond); {
+	for killed := 0; wait.Sleep(ctx, 250*time.Millisecond); {
 		r.mu.Lock()
 		visible, killedNow := r.output.perPartitionFrom(firstGap), r.report.Counters[kills]
 		r.mu.Unlock()

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // keys is a multiple of the number of partitions, so that each key stays in one. Each of three loops
@@ -36,7 +38,7 @@ func (r *run) writeInput(ctx context.Context) error {
 	}
 	began := time.Now()
 	for n := 0; n < r.cfg.Records; {
-		if !pause(ctx, 50*time.Millisecond) {
+		if !wait.Sleep(ctx, 50*time.Millisecond) {
 			return fmt.Errorf("writing the input: %w", context.Cause(ctx))
 		}
 		share := min(1, float64(r.cfg.inputTime(time.Since(began)))/float64(r.cfg.Duration))

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -41,7 +42,7 @@ func outputNode(partition int) int { return victim - partition%victim }
 
 // stayDown waits until a node that was just killed has been down for longer than the transaction timeout.
 func (r *run) stayDown(ctx context.Context) {
-	if pause(ctx, r.cfg.transactionTimeout()+time.Second) {
+	if wait.Sleep(ctx, r.cfg.transactionTimeout()+time.Second) {
 		r.add(longNodeOutages, 1)
 	}
 }

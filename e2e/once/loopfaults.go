@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // loopFaults are the faults that loops get in turn. Every run has the first requiredFaults of them.
@@ -61,7 +63,7 @@ func (r *run) awaitRecovery(input context.Context) bool {
 			r.fail(fmt.Errorf("worker %d has had no transaction for %v", n, waitTimeout))
 		}
 	}
-	return pause(input, time.Second)
+	return wait.Sleep(input, time.Second)
 }
 
 // terminate sends worker n SIGTERM, and restarts it after it exits.
@@ -86,7 +88,7 @@ func (r *run) outage(input context.Context, lasts time.Duration) {
 	for _, p := range r.workers {
 		p.haltAt(inOutage)
 	}
-	if await(input, waitTimeout, func() bool { return r.counter(failedInOutage) > before }) && pause(input, lasts) {
+	if await(input, waitTimeout, func() bool { return r.counter(failedInOutage) > before }) && wait.Sleep(input, lasts) {
 		r.add(outages, 1)
 	}
 	for _, p := range r.workers {

@@ -14,6 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
@@ -118,7 +119,7 @@ func (w *loopWorker) handle(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Rec
 		if late := w.job.lateIndex(recs); late > 0 {
 			return w.copyInTwoWrites(ctx, tx, recs, late)
 		}
-		pause(ctx, 500*time.Millisecond) // the next call gets more records, even if the input only trickles
+		wait.Sleep(ctx, 500*time.Millisecond) // the next call gets more records, even if the input only trickles
 	}
 	err := txnloop.Each(w.copyRecord)(ctx, tx, recs)
 	at := w.control.ordered()
@@ -170,7 +171,7 @@ func (w *loopWorker) copyRecord(ctx context.Context, tx *txnloop.Tx, r *kgo.Reco
 	var promise func(*kgo.Record, error)
 	if w.isConcurrent() {
 		promise = w.written
-		if !pause(ctx, minCallTime+rand.N(maxCallTime-minCallTime)) {
+		if !wait.Sleep(ctx, minCallTime+rand.N(maxCallTime-minCallTime)) {
 			return context.Cause(ctx)
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"strconv"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // disturbNodes kills and restarts the nodes in turn until input is done. The next kill waits
@@ -16,7 +18,7 @@ func (r *run) disturbNodes(ctx, input context.Context) error {
 	input, cancel := context.WithTimeout(input, r.cfg.Duration) // do not further delay input that is behind schedule
 	defer cancel()
 	began := time.Now()
-	for round := 0; pause(input, time.Until(began.Add(time.Duration(round+1)*r.cfg.KillNodeEvery))); round++ {
+	for round := 0; wait.Sleep(input, time.Until(began.Add(time.Duration(round+1)*r.cfg.KillNodeEvery))); round++ {
 		if err := r.disturbNode(ctx, round, false); err != nil {
 			return err
 		}
@@ -29,7 +31,7 @@ func (r *run) disturbNodes(ctx, input context.Context) error {
 func (r *run) killNodes(ctx context.Context) error {
 	began := time.Now()
 	for round := range r.cfg.NodeKills {
-		pause(ctx, time.Until(began.Add(time.Duration(round+1)*r.cfg.KillNodeEvery)))
+		wait.Sleep(ctx, time.Until(began.Add(time.Duration(round+1)*r.cfg.KillNodeEvery)))
 		before := r.inputsInOutput()
 		if !await(ctx, waitTimeout, func() bool { return r.inputsInOutput() > before }) {
 			return fmt.Errorf("the output has not grown for %v\n%s", waitTimeout, r.describeStall(ctx, strconv.Itoa(before)))

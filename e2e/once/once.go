@@ -15,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/released"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Config configures a run.
@@ -239,21 +240,12 @@ func (r *run) counter(f Counter) int {
 	return r.report.Counters[f]
 }
 
-// pause waits for d. It returns false if ctx is done.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}
-
 // await reports whether holds returned true within limit and before ctx was done.
 func await(ctx context.Context, limit time.Duration, holds func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for !holds() {
-		if !pause(ctx, 100*time.Millisecond) {
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return false
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // waitTimeout bounds the wait for something that must happen.
@@ -19,7 +20,7 @@ const waitTimeout = 90 * time.Second
 
 // followOutput reads the committed output until ctx is done, only to track progress.
 func (r *run) followOutput(ctx context.Context) {
-	for pause(ctx, 100*time.Millisecond) {
+	for wait.Sleep(ctx, 100*time.Millisecond) {
 		fetches := r.cl.PollFetches(ctx)
 		r.mu.Lock()
 		fetches.EachRecord(func(rec *kgo.Record) { r.output.add(rec.Topic, string(rec.Value)) })
@@ -44,7 +45,7 @@ func (r *run) inputsInOutput() int {
 // succession count as one.
 func (r *run) countTrims(ctx context.Context) {
 	var start int64
-	for pause(ctx, 250*time.Millisecond) {
+	for wait.Sleep(ctx, 250*time.Millisecond) {
 		if now, err := sumOffsets(ctx, kadm.NewClient(r.cl).ListStartOffsets, claimTopic); err == nil && now > start {
 			start = now
 			r.add(trims, 1)

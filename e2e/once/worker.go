@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -52,7 +53,7 @@ func copyRecords(ctx context.Context, j job, c *control) error {
 		if isAlarm(err) {
 			return err
 		}
-		if !pause(ctx, 100*time.Millisecond) {
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return nil
 		}
 		c.report(event{Log: "needs a new session: " + err.Error()})
@@ -148,7 +149,7 @@ func (w *worker) transact(ctx context.Context, s *txnsession.Session, out *produ
 		return err
 	}
 	reach(afterOutput)
-	pause(ctx, workTime)
+	wait.Sleep(ctx, workTime)
 
 	// The session calls participants in the order in which they were enlisted. So the first one
 	// runs before the consumer checks its claim and before it acknowledges, and the second one

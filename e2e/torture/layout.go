@@ -11,6 +11,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Sickness is why a partition accepts no records.
@@ -174,7 +176,7 @@ func retry(ctx context.Context, try func(context.Context) error) error {
 		if err == nil {
 			return nil
 		}
-		if ended := pause(ctx, 250*time.Millisecond); ended != nil {
+		if ended := wait.SleepUnlessClosed(ctx, 250*time.Millisecond, nil); ended != nil {
 			return errors.Join(err, ended)
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // requestTimeout is how long the clients wait for most responses. For a Produce they wait twice
@@ -34,7 +36,7 @@ func (r *run) disturb(ctx context.Context) error {
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 0))
 	freezes, kills, longCuts := 0, 0, 0
 	for i := 0; ; i++ {
-		if err := pause(ctx, r.cfg.Rest); err != nil {
+		if err := wait.SleepUnlessClosed(ctx, r.cfg.Rest, nil); err != nil {
 			return err
 		}
 		lacksLongCut := longCuts == 0 && slices.Contains(r.cfg.Schedule, LongCut)
@@ -77,7 +79,7 @@ func (r *run) freeze(ctx context.Context, session int, d time.Duration) error {
 		return err
 	}
 	r.count(func(p *Report) { p.Freezes++ })
-	ended := pause(ctx, d)
+	ended := wait.SleepUnlessClosed(ctx, d, nil)
 	r.happenedf("node %d wakes", node)
 	if err := r.c.Continue(node); err != nil {
 		return err
@@ -106,7 +108,7 @@ func (r *run) cut(ctx context.Context, session int, d time.Duration) error {
 	if err := r.c.CutOff(node); err != nil {
 		return err
 	}
-	ended := pause(ctx, d)
+	ended := wait.SleepUnlessClosed(ctx, d, nil)
 	r.count(func(p *Report) {
 		switch {
 		case r.c.Connections(node) <= 0: // no client has noticed
@@ -130,7 +132,7 @@ func (r *run) kill(ctx context.Context, node int, down time.Duration) error {
 		return err
 	}
 	r.count(func(p *Report) { p.Kills++ })
-	if err := pause(ctx, down); err != nil {
+	if err := wait.SleepUnlessClosed(ctx, down, nil); err != nil {
 		return err
 	}
 	r.happenedf("node %d starts again", node)
@@ -152,14 +154,4 @@ func (r *run) happenedf(format string, args ...any) {
 
 func between(rng *rand.Rand, from, to time.Duration) time.Duration {
 	return from + time.Duration(rng.Int64N(int64(to-from)))
-}
-
-// pause waits for d or until ctx is done.
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-time.After(d):
-		return nil
-	}
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const (
@@ -52,7 +53,7 @@ func (r *publishRun) runCaller(ctx, until context.Context, caller int, interval 
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, uint64(caller)+1))
 	next := time.Now().Add(between(rng, 0, interval))
 	number := 0
-	for pause(until, time.Until(next)) == nil {
+	for wait.Sleep(until, time.Until(next)) {
 		next = time.Now().Add(interval)
 		for range callsPerBurst {
 			c := &publication{caller: caller, number: number, due: time.Now()}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // OutageConfig configures [PublishInOutage]. Only Seed and Log have defaults, which are those of [Config].
@@ -74,7 +75,7 @@ func (r *outageRun) arrive(ctx, until context.Context) {
 	healthyPartition := func() int32 { return rng.Int32N(sickPartition) }
 	var running sync.WaitGroup
 	due := time.Now()
-	for caller := 0; pause(until, time.Until(due)) == nil; caller++ {
+	for caller := 0; wait.Sleep(until, time.Until(due)); caller++ {
 		c := &publication{caller: caller, due: due, partitions: []int32{healthyPartition(), healthyPartition()}}
 		if rng.Float64() < r.outage.SickShare {
 			c.partitions[rng.IntN(len(c.partitions))] = sickPartition
@@ -105,7 +106,7 @@ func (r *outageRun) makeSick(ctx context.Context) error {
 // causeOutage makes the partition sick, and restarts the killed node later.
 func (r *outageRun) causeOutage(ctx context.Context) error {
 	node := int(r.layout.victim)
-	if err := pause(ctx, r.outage.Margin); err != nil {
+	if err := wait.SleepUnlessClosed(ctx, r.outage.Margin, nil); err != nil {
 		return err
 	}
 	r.beganAt = time.Now()
@@ -113,7 +114,7 @@ func (r *outageRun) causeOutage(ctx context.Context) error {
 		return err
 	}
 	r.happenedf("partition %d is %s", sickPartition, r.outage.Sickness)
-	if err := pause(ctx, r.outage.Duration); err != nil {
+	if err := wait.SleepUnlessClosed(ctx, r.outage.Duration, nil); err != nil {
 		return err
 	}
 	layoutErr := r.layout.checkOutage(ctx)
@@ -124,7 +125,7 @@ func (r *outageRun) causeOutage(ctx context.Context) error {
 	}
 	r.happenedf("node %d is back up", node)
 	r.recoveredAt = time.Now()
-	return errors.Join(layoutErr, pause(ctx, r.outage.Margin))
+	return errors.Join(layoutErr, wait.SleepUnlessClosed(ctx, r.outage.Margin, nil))
 }
 
 func (r *outageRun) phases() OutageReport {

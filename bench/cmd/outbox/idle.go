@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/bench/internal/worker"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const idleHead = `
@@ -98,7 +99,7 @@ func (st *stage) watchIdle(ctx context.Context, kind relayKind, active *process,
 			return nil, err
 		}
 	}
-	pause(ctx, d)
+	wait.Sleep(ctx, d)
 	for _, i := range idlers {
 		used, usageErr := i.end()
 		backends, err := st.backendTimes(ctx, i.Pid)

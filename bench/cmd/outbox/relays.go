@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/outbox"
 )
@@ -109,7 +110,7 @@ func (s relaySpec) runPlain(ctx context.Context, db *sql.DB, opts []kgo.Opt) err
 			}
 		}
 		if len(ids) < s.Batch {
-			pause(ctx, pollInterval-time.Since(began))
+			wait.Sleep(ctx, pollInterval-time.Since(began))
 		}
 	}
 }

@@ -19,6 +19,7 @@ import (
 	"github.com/ktxn/ktxn/bench/internal/worker"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/outbox"
 )
 
@@ -158,13 +159,6 @@ func (s *servers) await(ctx context.Context, query string) error {
 		if err := s.db.QueryRowContext(ctx, query).Scan(&holds); err != nil || holds {
 			return errors.Join(err, context.Cause(ctx))
 		}
-		pause(ctx, 5*time.Millisecond)
-	}
-}
-
-func pause(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
+		wait.Sleep(ctx, 5*time.Millisecond)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const (
@@ -97,19 +98,9 @@ func (n names) output(r role) string {
 
 func (n names) topics() []string { return []string{n.orders(), n.bills(), n.deadLetters()} }
 
-// pause reports whether d has passed before ctx was done.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // await polls until a condition holds or ctx is done.
 func await(ctx context.Context, every time.Duration, holds func() bool) error {
-	for !holds() && pause(ctx, every) { //nolint:revive // the condition does the work
+	for !holds() && wait.Sleep(ctx, every) { //nolint:revive // the condition does the work
 	}
 	return context.Cause(ctx)
 }

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Failover is what the promotion of a lagging replica has cost.
@@ -59,7 +61,7 @@ func (r *run) accountedFor(topic string) int {
 func (r *run) feedUntil(ctx context.Context, holds func() bool) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*stallTimeout)
 	defer cancel()
-	for !holds() && pause(ctx, 250*time.Millisecond) {
+	for !holds() && wait.Sleep(ctx, 250*time.Millisecond) {
 		r.allowOneIfIdle(r.names.orders())
 	}
 	return context.Cause(ctx)

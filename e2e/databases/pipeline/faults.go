@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // action is what a fault does.
@@ -169,7 +170,7 @@ func (r *run) inject(ctx context.Context, number int, f fault, delay time.Durati
 	release := func() { r.tell(f.role, command{}) }
 	if f.isDelayed {
 		release()
-		pause(ctx, delay)
+		wait.Sleep(ctx, delay)
 	}
 	restore, err := r.hit(ctx, f.action, p, node)
 	release()
@@ -236,10 +237,10 @@ func (r *run) hit(ctx context.Context, a action, p *process, node int) (restore 
 // resumeLater continues a member after its session has expired, and a relay after another has taken over.
 func (r *run) resumeLater(ctx context.Context, p *process) {
 	if role := roles[p.slot]; role == member {
-		pause(ctx, memberFreeze)
+		wait.Sleep(ctx, memberFreeze)
 	} else if r.awaitTakeover(ctx, role, p) == nil {
 		r.count(Takeovers, 1)
-		pause(ctx, rand.N(lease/2)) // before, during or after the successor's recovery
+		wait.Sleep(ctx, rand.N(lease/2)) // before, during or after the successor's recovery
 	}
 	if ctx.Err() != nil {
 		return
@@ -256,6 +257,6 @@ func (r *run) awaitTakeover(ctx context.Context, of role, p *process) error {
 		ctx, cancel = context.WithTimeout(ctx, 4*lease)
 		defer cancel()
 	}
-	pause(ctx, lease)
+	wait.Sleep(ctx, lease)
 	return await(ctx, 50*time.Millisecond, func() bool { return r.db.hasOtherOwner(ctx, of, p.PID()) })
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // shorterDelays has the longest delay of each late writer but the one that waits for [Config.Late].
@@ -58,7 +59,7 @@ func (r *run) writeLate(ctx context.Context) {
 		for i, limit := range shorterDelays {
 			others.Go(func() {
 				for meanwhile.Err() == nil {
-					r.commitLate(ctx, 1+i, func(order) { pause(meanwhile, rand.N(limit)) })
+					r.commitLate(ctx, 1+i, func(order) { wait.Sleep(meanwhile, rand.N(limit)) })
 				}
 			})
 		}
@@ -93,7 +94,7 @@ func (r *run) holdOpen(ctx context.Context) (seen LateCommit) {
 	r.cfg.Log("a writer has called Add, and will commit in %v", r.cfg.Late)
 	r.late.blocksAll.Store(isAlone)
 	defer r.late.blocksAll.Store(false)
-	pause(ctx, r.cfg.Late)
+	wait.Sleep(ctx, r.cfg.Late)
 	_ = await(ctx, 50*time.Millisecond, func() bool { // the commit fails if ctx is done
 		seen.Overtaken = r.reader.countAbove(r.names.orders(), lastID)
 		return seen.Overtaken > 0 || isAlone
@@ -102,10 +103,10 @@ func (r *run) holdOpen(ctx context.Context) (seen LateCommit) {
 	return seen
 }
 
-// commitLate commits an order after wait has returned, and immediately another of the same account. A relay
+// commitLate commits an order after linger has returned, and immediately another of the same account. A relay
 // that found the late row only eventually would send the two out of order.
-func (r *run) commitLate(ctx context.Context, account int, wait func(order)) {
-	for _, beforeCommit := range []func(order){wait, func(order) {}} {
+func (r *run) commitLate(ctx context.Context, account int, linger func(order)) {
+	for _, beforeCommit := range []func(order){linger, func(order) {}} {
 		if !r.retry(ctx, func() error {
 			return r.addOrders(ctx, account, 1, func(o order) error { beforeCommit(o); return nil })
 		}) {

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -172,7 +173,7 @@ func (r *run) flow(ctx context.Context) error {
 		return err
 	}
 	for polls := 1; !r.isDrained(ctx); polls++ {
-		if !pause(ctx, 100*time.Millisecond) {
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return context.Cause(ctx)
 		}
 		if polls%50 == 0 {

@@ -7,13 +7,14 @@ import (
 	"time"
 
 	"github.com/ktxn/ktxn/e2e/once"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // watch fails the run if it stalls. Each stage counts, because one can keep the next waiting while it works
 // through a backlog, as the members do to the relays on SQLite.
 func (r *run) watch(ctx context.Context) {
 	last, applied, since := 0, 0, time.Now()
-	for pause(ctx, time.Second) {
+	for wait.Sleep(ctx, time.Second) {
 		applied = max(applied, r.applied(ctx))
 		if now := r.reader.distinct(r.names.orders()) + applied + r.reader.distinct(r.names.bills()) + int(r.faultSteps.Load()); now != last || r.late.blocksAll.Load() {
 			if stall := time.Since(since); stall > 5*time.Second {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/inbox"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -111,7 +112,7 @@ func (w *worker) runRelay(ctx context.Context, nc *netclient.Client) (err error)
 		return err
 	}
 	go func() {
-		for pause(ctx, 100*time.Millisecond) {
+		for wait.Sleep(ctx, 100*time.Millisecond) {
 			w.reportStats()
 		}
 	}()

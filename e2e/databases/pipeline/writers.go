@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 const (
@@ -48,7 +50,7 @@ func (r *run) write(ctx context.Context, rng *rand.Rand) {
 		n := r.takePermits(ctx, 1+rng.IntN(maxOrdersPerTx))
 		lingerOrRollBack := func(order) error {
 			if rng.IntN(lingerOneIn) == 0 {
-				pause(ctx, linger)
+				wait.Sleep(ctx, linger)
 			}
 			if rng.IntN(rollBackOneIn) == 0 {
 				r.count(RolledBack, n)
@@ -71,7 +73,7 @@ func (r *run) retry(ctx context.Context, transact func() error) bool {
 		if err == nil {
 			return true
 		}
-		if !errors.Is(err, errRolledBack) && pause(ctx, 200*time.Millisecond) {
+		if !errors.Is(err, errRolledBack) && wait.Sleep(ctx, 200*time.Millisecond) {
 			r.count(writerFailures, 1)
 			r.lastWriterErr.Store(&err)
 		}
@@ -114,7 +116,7 @@ func (r *run) addOrders(ctx context.Context, account, n int, beforeCommit func(f
 		return nil
 	}
 	r.count(commitsInDoubt, 1)
-	for pause(ctx, 200*time.Millisecond) {
+	for wait.Sleep(ctx, 200*time.Millisecond) {
 		switch lookupErr := r.findInLedger(ctx, first); {
 		case lookupErr == nil:
 			return nil

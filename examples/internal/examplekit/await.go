@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/ktxn/ktxn/internal/testkit/readback"
+	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // Patience is how long an example waits without progress before it fails. The library retries
@@ -34,7 +35,7 @@ func Await(ctx context.Context, what string, left func() (int64, error)) error {
 		case time.Since(since) >= Patience:
 			return fmt.Errorf("%d %s, and nothing has changed for %v", n, what, Patience)
 		}
-		if err := pause(ctx, 50*time.Millisecond); err != nil {
+		if err := wait.SleepUnlessClosed(ctx, 50*time.Millisecond, nil); err != nil {
 			return fmt.Errorf("%d %s: %w", n, what, err)
 		}
 	}

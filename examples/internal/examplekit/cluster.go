@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/readback"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -133,7 +134,7 @@ func (c *Cluster) awaitLeaders(ctx context.Context, topics []string) error {
 		if !errors.Is(err, kerr.UnknownTopicOrPartition) && !errors.Is(err, kerr.LeaderNotAvailable) {
 			return err
 		}
-		if err := pause(ctx, 50*time.Millisecond); err != nil {
+		if err := wait.SleepUnlessClosed(ctx, 50*time.Millisecond, nil); err != nil {
 			return err
 		}
 	}
@@ -164,14 +165,4 @@ func (c *Cluster) DeleteTopics(ctx context.Context, topics ...string) error {
 		return fmt.Errorf("unable to delete the topics %s: %w", strings.Join(topics, ", "), err)
 	}
 	return nil
-}
-
-// pause waits for d or until ctx is done.
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }

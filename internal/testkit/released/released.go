@@ -19,6 +19,9 @@ for dir in "${3%%/*}" internal/testkit; do
 	rm -rf "$2/src/$dir"
 	cp -R "$dir" "$2/src/$dir"
 done
+if [ ! -d "$2/src/internal/wait" ]; then # the test programs use it, and the first releases lack it
+	cp -R internal/wait "$2/src/internal/wait"
+fi
 tags=released
 if [ -f "$2/src/state/table.go" ]; then
 	tags=$tags,released_with_tables

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -55,11 +56,11 @@ func (w *world) injectLosses(nw *faultnet.Net) {
 // awaitMidWave returns while the response to a request is on its way, usually to a Produce or an EndTxn. The wait is
 // limited, because the callers may be blocked.
 func (w *world) awaitMidWave(rng *rand.Rand) {
-	pause(upTo(rng, 6*w.plan.Latency))
+	testkit.Pause(upTo(rng, 6*w.plan.Latency))
 	key := pick(rng, txntest.AnyKey, int16(kmsg.Produce), int16(kmsg.EndTxn), int16(kmsg.EndTxn))
 	before := w.cluster.Requests(key)
 	for range 40 {
-		pause(w.plan.Latency / 2)
+		testkit.Pause(w.plan.Latency / 2)
 		if w.cluster.Requests(key) > before {
 			return
 		}
@@ -74,7 +75,7 @@ func (w *world) suffer(kind outage) {
 	w.notef("%s for %v", kind, length)
 	inFlightSince := time.Now().Add(-w.plan.Latency)
 	end := w.begin(kind)
-	pause(length)
+	testkit.Pause(length)
 	dueBefore := time.Now().Add(-2 * w.plan.Latency)
 	hasHit := slices.ContainsFunc(w.requests(), func(r faultnet.Request) bool {
 		isDuring := r.At.After(inFlightSince) && r.At.Before(dueBefore)

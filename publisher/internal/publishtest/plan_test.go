@@ -121,7 +121,3 @@ func upTo(rng *rand.Rand, d time.Duration) time.Duration { return time.Duration(
 
 // fork returns a generator for another goroutine, whose choices then do not depend on the scheduler.
 func fork(rng *rand.Rand) *rand.Rand { return rand.New(rand.NewPCG(rng.Uint64(), 0)) }
-
-func pause(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
-}

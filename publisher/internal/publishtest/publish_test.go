@@ -84,7 +84,7 @@ func (w *world) run() {
 	w.runWaves(first, last)
 	w.awaitCallers()
 
-	pause(w.plan.Timeout + 30*time.Second) // abandoned transactions time out, and lost markers are repaired
+	testkit.Pause(w.plan.Timeout + 30*time.Second) // abandoned transactions time out, and lost markers are repaired
 	if w.plan.Fate == takenOver {
 		for _, c := range first.publishBurst() {
 			require.True(w, txnsession.IsFenced(c.err), "%v is not fenced after a takeover", c)
@@ -118,7 +118,7 @@ func (w *world) runWaves(first, last *process) {
 		if w.plan.hasFaults() {
 			w.suffer(w.plan.Outages[wave])
 		}
-		pause(upTo(w.rng, 4*time.Second))
+		testkit.Pause(upTo(w.rng, 4*time.Second))
 	}
 }
 

@@ -130,7 +130,7 @@ func (p *process) initialize() error {
 		if isFinal {
 			return err
 		}
-		pause(100 * time.Millisecond)
+		testkit.Pause(100 * time.Millisecond)
 	}
 }
 
@@ -150,7 +150,7 @@ func (p *process) runCaller(rng *rand.Rand, caller string, firstWave int) {
 			return
 		}
 		for i := range 1 + rng.IntN(2) {
-			pause(upTo(rng, p.plan.Latency))
+			testkit.Pause(upTo(rng, p.plan.Latency))
 			p.publish(p.plan.drawCall(rng, caller, fmt.Sprint(caller, "-", wave, "-", i)))
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
@@ -68,11 +69,11 @@ func (w *world) runMember(lifetime, work time.Duration, killer int) {
 		if in.id == killer {
 			die()
 		}
-		sleep(ctx, work)
+		wait.Sleep(ctx, work)
 		tx.Produce(ctx, &kgo.Record{Topic: outputTopic, Value: []byte(result{input: in.id}.String())}, nil)
 		return ctx.Err()
 	}))
-	if !sleep(alive, lifetime) {
+	if !wait.Sleep(alive, lifetime) {
 		p.logf("dies")
 		p.update(func() { p.wasMisused = true }) // Run may report the last deliveries that it cannot finish
 		p.net.DownAll()

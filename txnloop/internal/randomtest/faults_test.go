@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -88,7 +89,7 @@ func pauseLoop(w *world) {
 	w.undoing.Go(func() {
 		for time.Now().Before(end) {
 			w.update(p.noteIdle)
-			sleep(context.Background(), min(5*time.Millisecond, time.Until(end)))
+			wait.Sleep(context.Background(), min(5*time.Millisecond, time.Until(end)))
 		}
 		p.logf("resumes")
 		w.update(func() {

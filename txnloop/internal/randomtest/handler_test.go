@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -146,7 +147,7 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 
 // writeResults does the work for a record, whose key had the value read.
 func (c *call) writeResults(ctx context.Context, in *input, r *kgo.Record, try int, read value) error {
-	if !sleep(ctx, in.work) {
+	if !wait.Sleep(ctx, in.work) {
 		return context.Cause(ctx)
 	}
 	if c.table != nil {
@@ -223,7 +224,7 @@ func (c *call) overflow(ctx context.Context, try int) {
 	for range 64<<20/len(bulk) + 1 {
 		c.tx.Produce(ctx, &kgo.Record{Topic: bulkTopic, Value: bulk}, nil)
 	}
-	sleep(ctx, time.Millisecond) // a call that returns immediately does not join
+	wait.Sleep(ctx, time.Millisecond) // a call that returns immediately does not join
 }
 
 // participant records what the transaction of its call tells it.

@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
@@ -133,7 +134,7 @@ func (w *world) checkRestore(model map[cell]history) {
 }
 
 func (p *process) awaitRestores() []txnloop.PartitionStatus {
-	for deadline := time.Now().Add(patience); !p.t.Failed(); sleep(p.t.Context(), 100*time.Millisecond) {
+	for deadline := time.Now().Add(patience); !p.t.Failed(); wait.Sleep(p.t.Context(), 100*time.Millisecond) {
 		restored := slices.DeleteFunc(p.loop.Status().Partitions, func(s txnloop.PartitionStatus) bool { return s.Table == nil || s.Table.Restoring })
 		if len(restored) == int(p.partitions) {
 			return restored

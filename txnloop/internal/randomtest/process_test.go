@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
@@ -64,7 +65,7 @@ func (w *world) launch(slot int, handler func(*process) txnloop.Handler) {
 	go func() {
 		defer close(p.exited)
 		defer nc.Close()
-		for p.run(ctx) != nil && !w.t.Failed() && sleep(ctx, 100*time.Millisecond) {
+		for p.run(ctx) != nil && !w.t.Failed() && wait.Sleep(ctx, 100*time.Millisecond) {
 			w.seen.add(runRepeated)
 		}
 	}()

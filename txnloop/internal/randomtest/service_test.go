@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
@@ -96,7 +97,7 @@ func (s *service) handle(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) err
 	}
 	tx.Produce(ctx, out, nil)
 	clear(out.Value)
-	sleep(ctx, s.workOf(j.tenant))
+	wait.Sleep(ctx, s.workOf(j.tenant))
 
 	s.mu.Lock()
 	defer s.mu.Unlock()

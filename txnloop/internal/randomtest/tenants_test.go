@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop"
 )
 
@@ -80,7 +81,7 @@ func (s *service) feedTenants(first tenant) {
 			}
 			s.writeJobs(t, s.topics[0], step, records)
 		}
-		sleep(s.t.Context(), s.upTo(2*time.Second))
+		wait.Sleep(s.t.Context(), s.upTo(2*time.Second))
 		s.writeJobs(healthy, topic, s.partitions-1, 1)
 	}
 }
@@ -122,7 +123,7 @@ func (s *service) followResults() {
 }
 
 func (s *service) checkIsolation() {
-	sleep(s.t.Context(), 2*isolationLimit)
+	wait.Sleep(s.t.Context(), 2*isolationLimit)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, j := range s.jobs {
@@ -138,7 +139,7 @@ func (s *service) checkIsolation() {
 
 // checkWaste checks that no successful call was repeated, or is left for the next process to repeat.
 func (s *service) checkWaste(after string) {
-	sleep(context.Background(), time.Second) // for the commit and the reader
+	wait.Sleep(context.Background(), time.Second) // for the commit and the reader
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var wasted []*job

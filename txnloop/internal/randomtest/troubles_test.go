@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -154,7 +155,7 @@ func (c *call) misuse() { c.update(func() { c.isDoomed, c.wasMisused = true, tru
 // hang ignores the call's context.
 func (c *call) hang(d time.Duration) {
 	c.update(func() { c.hangsUntil = later(c.hangsUntil, time.Now().Add(d)) })
-	sleep(context.Background(), d)
+	wait.Sleep(context.Background(), d)
 }
 
 // useLate uses the Tx of a call that has returned. The checks would find the record and the dead letter.

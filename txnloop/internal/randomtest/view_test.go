@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/state"
 )
@@ -92,7 +93,7 @@ func (v *viewer) run() {
 }
 
 func (v *viewer) watch(ctx context.Context) {
-	for sleep(ctx, 25*time.Millisecond) {
+	for wait.Sleep(ctx, 25*time.Millisecond) {
 		if err := v.look(ctx); err != nil && ctx.Err() == nil {
 			v.errorf("Range fails: %v", err)
 			return

@@ -18,6 +18,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
@@ -111,11 +112,11 @@ func (w *world) disturb() {
 		w.start(slot)
 	}
 	for range 2 + w.rand.IntN(5) {
-		sleep(w.t.Context(), w.upTo(time.Second))
+		wait.Sleep(w.t.Context(), w.upTo(time.Second))
 		w.feed(1 + w.rand.IntN(12))
 		if len(w.faults) > 0 {
 			// Most faults matter only while a call or a transaction is in progress.
-			sleep(w.t.Context(), w.upTo(pick(w.scenario, time.Millisecond+5*w.roundTrip, 300*time.Millisecond)))
+			wait.Sleep(w.t.Context(), w.upTo(pick(w.scenario, time.Millisecond+5*w.roundTrip, 300*time.Millisecond)))
 			if w.cause(pick(w.scenario, w.faults...)); w.table != nil {
 				w.cause(pick(w.table, w.table.faults...))
 			}
@@ -177,7 +178,7 @@ func (w *world) shutDown() {
 	for _, p := range processes {
 		var hangsUntil time.Time
 		w.update(func() { hangsUntil = p.hangsUntil })
-		sleep(context.Background(), time.Until(hangsUntil)) // Run leaves a stuck call behind
+		wait.Sleep(context.Background(), time.Until(hangsUntil)) // Run leaves a stuck call behind
 		w.closeNet(p.net, p.name)
 	}
 }
@@ -196,7 +197,7 @@ func (w *world) transactionalIDs() []string {
 // after undoes a fault later.
 func (w *world) after(d time.Duration, undo func()) {
 	w.undoing.Go(func() {
-		sleep(context.Background(), d)
+		wait.Sleep(context.Background(), d)
 		undo()
 	})
 }
@@ -231,15 +232,6 @@ func (w *world) printLog() {
 		lines = lines[:min(len(lines), maxLines)]
 	}
 	w.t.Logf("%s\n%s", strings.Join(w.description, ", "), strings.Join(lines, "\n"))
-}
-
-// sleep advances the bubble's clock, and reports whether it has before ctx was done.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }
 
 func later(a, b time.Time) time.Time {

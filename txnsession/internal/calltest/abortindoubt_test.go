@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
@@ -33,7 +34,7 @@ func TestAbortKeepsCommittedRecordInDoubt(t *testing.T) {
 		}
 		a, b := g.newMember(), g.newMember()
 		take(b, "0")
-		pause(6 * time.Second)
+		testkit.Pause(6 * time.Second)
 		take(a, "1")
 		for _, key := range []kmsg.Key{kmsg.ShareAcknowledge, kmsg.ShareFetch} {
 			a.net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.CutBefore})

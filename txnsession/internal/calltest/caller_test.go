@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -147,7 +148,7 @@ func (c caller) think() {
 	if c.errs("outlast the transaction timeout", 100) {
 		d = c.timeout + time.Second
 	}
-	pause(d)
+	testkit.Pause(d)
 }
 
 // patience is the timeout of a live context. It outlasts all faults, and the minute after which a wait is logged.

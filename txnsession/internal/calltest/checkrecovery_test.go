@@ -4,12 +4,13 @@ import (
 	"slices"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
 // checkRecovery requires that no mistake and no fault has done lasting harm. Its transactions are in the history too.
 func (w *world) checkRecovery() {
-	pause(time.Second) // for the requests of calls that were interrupted
+	testkit.Pause(time.Second) // for the requests of calls that were interrupted
 	c := w.newCaller().carefully()
 	c.checkSessionWorks()
 	if !slices.ContainsFunc(w.calls, func(c *call) bool { return c.op == opClosePool }) {

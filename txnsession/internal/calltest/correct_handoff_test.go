@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -61,7 +62,7 @@ func (c *checkpoints) startWriter() {
 func (c *checkpoints) restart(stop func()) {
 	c.writer.did("restart", nil)
 	stop()
-	pause(2 * c.latency) // for its last request
+	testkit.Pause(2 * c.latency) // for its last request
 	if c.store.canKeepPrepared && c.sometimes("recover with InitializeKeepPrepared", 2) {
 		c.completeKept()
 	} else {

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
@@ -61,7 +62,7 @@ func (p *program) addLatency(to *process) {
 // think pauses for a round time, so that goroutines often wake together and race.
 func (p *program) think() {
 	const ms = time.Millisecond
-	pause(pick(p.dice, 0, 0, 0, ms, ms, 5*ms, 50*ms, p.longestPause))
+	testkit.Pause(pick(p.dice, 0, 0, 0, ms, ms, 5*ms, 50*ms, p.longestPause))
 }
 
 // newRecords returns records that must be committed once, unless the program withdraws them.

@@ -6,6 +6,7 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
@@ -47,7 +48,7 @@ func (w *world) noteLargeBatches(r faultnet.Request) {
 func (w *world) disrupt() {
 	nw := w.kit.Net
 	for range 1 + w.intN(2) {
-		pause(w.upTo(pick(w.dice, 50*time.Millisecond, 2*time.Second)))
+		testkit.Pause(w.upTo(pick(w.dice, 50*time.Millisecond, 2*time.Second)))
 		if w.firstFault.IsZero() {
 			w.firstFault = time.Now()
 		}
@@ -55,20 +56,20 @@ func (w *world) disrupt() {
 		switch w.intN(5) {
 		case 0:
 			nw.BlackholeAll()
-			pause(length)
+			testkit.Pause(length)
 			nw.HealAll()
 		case 1:
 			nw.DownAll()
-			pause(length)
+			testkit.Pause(length)
 			nw.UpAll()
 		case 2:
 			node := int32(w.intN(w.brokers))
 			assert.NoError(w, w.cluster.KillNode(node))
-			pause(length)
+			testkit.Pause(length)
 			assert.NoError(w, w.cluster.RestartNode(node))
 		default:
 			w.isLossy.Store(true)
-			pause(length)
+			testkit.Pause(length)
 			w.isLossy.Store(false)
 		}
 	}

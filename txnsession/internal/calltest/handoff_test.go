@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -117,7 +118,7 @@ func (h *handOffs) step() {
 
 // meanwhile is what may happen between two calls of the writer.
 func (h *handOffs) meanwhile() {
-	pause(pick(h.dice, 0, time.Millisecond, time.Second))
+	testkit.Pause(pick(h.dice, 0, time.Millisecond, time.Second))
 	if len(h.tickets) > 0 && h.sometimes("recover late, or again", 3) {
 		h.recoverTicket(pick(h.dice, h.tickets...))
 	}
@@ -125,7 +126,7 @@ func (h *handOffs) meanwhile() {
 		h.abortStray(pick(h.dice, h.strays...))
 	}
 	if h.sometimes("let a transaction time out", 20) {
-		pause(handOffTimeout + 11*time.Second) // the coordinator looks every 10 s
+		testkit.Pause(handOffTimeout + 11*time.Second) // the coordinator looks every 10 s
 	}
 	if zombie := h.replaced; zombie != nil && h.seen.note("a replaced writer continues", h.oneIn(2)) {
 		h.replaced = nil

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -76,7 +77,7 @@ func (w *writer) transact() {
 	w.followsCommit = b.mayCommit && !b.isEmpty()
 	if !w.did(b.name+" is over", err) || w.isDead() {
 		w.kill()
-		pause(time.Millisecond) // for its last request
+		testkit.Pause(time.Millisecond) // for its last request
 	}
 }
 

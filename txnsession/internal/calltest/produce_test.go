@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/testkit"
 )
 
 func (c caller) flush()         { _ = c.atProducer().record(opFlush, c.producer.Flush) }
@@ -113,8 +115,8 @@ func (c caller) promiseOf(r *record) promise {
 // blockPromise blocks for more than a minute at most once in a seed, because that time is expensive to simulate.
 func (c caller) blockPromise() {
 	if c.oneIn(8) && c.hasLongPromise.CompareAndSwap(false, true) {
-		pause(70 * time.Second)
+		testkit.Pause(70 * time.Second)
 		return
 	}
-	pause(pick(c.dice, 5*time.Millisecond, 200*time.Millisecond, 2*time.Second))
+	testkit.Pause(pick(c.dice, 5*time.Millisecond, 200*time.Millisecond, 2*time.Second))
 }

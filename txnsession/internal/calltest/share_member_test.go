@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -152,7 +153,7 @@ func (m *member) handle(ds []*delivery) {
 
 func (m *member) work() {
 	if m.errs("work slowly", 4) {
-		pause(pick(m.g.dice, lockDuration+2*time.Second, 3*lockDuration))
+		testkit.Pause(pick(m.g.dice, lockDuration+2*time.Second, 3*lockDuration))
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -127,7 +128,7 @@ func (g *shareGroup) placeOrders() {
 		r := &kgo.Record{Topic: ordersTopic, Partition: int32(g.intN(int(g.partitions))), Value: []byte(strconv.Itoa(order))}
 		cl.Produce(g.Context(), r, nil)
 		if g.oneIn(4) {
-			pause(time.Second)
+			testkit.Pause(time.Second)
 		}
 	}
 	if err := cl.Flush(g.Context()); err != nil {
