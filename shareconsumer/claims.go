@@ -347,16 +347,13 @@ func (cv claimValidator) Flush(ctx context.Context) error {
 	}
 	began := time.Now()
 	for _, w := range written {
-		verdict, err := cl.log.Validate(ctx, w.claim, w.producerID, w.offset)
-		switch {
-		case err != nil:
+		validation, err := cl.log.Validate(ctx, w.claim, w.producerID, w.offset)
+		if err != nil {
 			cl.failPollIfLost(err)
 			return err
-		case verdict.Outdated:
-			return errOutdated
 		}
-		for p, done := range verdict.Done {
-			return fmt.Errorf("%w: offset %d of partition %d, and possibly others", ErrDuplicate, done[0].First, p.Index)
+		if !validation.MayCommit() {
+			return rejectionOf(validation)
 		}
 	}
 	if pr.log.Level() >= kgo.LogLevelDebug {

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/share/claimlog"
 )
 
 // Errors to use with errors.Is.
@@ -88,4 +89,16 @@ func (e *Error) Unwrap() error { return e.Err }
 // fail wraps the error of a call in an [Error], and names the group's ACL if that is missing.
 func (pr *protocol) fail(op string, err error) error {
 	return &Error{Op: op, Group: pr.group, Err: transport.DeniedGroup(err, kmsg.ACLOperationRead, pr.group)}
+}
+
+// rejectionOf returns the error for a claim whose transaction may not commit.
+func rejectionOf(v claimlog.Validation) error {
+	if v.Outdated {
+		return errOutdated
+	}
+	for p, done := range v.Done {
+		return fmt.Errorf("%w: offset %d of partition %d, and possibly others", ErrDuplicate, done[0].First, p.Index)
+	}
+	// Log.Validate waits until no other reason is left.
+	return errors.New("the claim could not be validated; call Abort and retry")
 }
