@@ -103,7 +103,7 @@ func (pr *protocol) markOne(now time.Time, status kgo.AckStatus, r *lockedRecord
 	case r.stage == marked, r.stage == sending, r.stage == done && r.acked:
 		pr.fates.ignoredMark(r, status) // only the first mark counts
 	case r.stage == staged: // even without a lock, since a claim can still commit it
-		pr.fates.ignoredMark(r, status)
+		pr.fates.markedStaged(r, status)
 		pr.failMark(r, status, errStaged)
 	case r.from.lost():
 		r.finish()
@@ -197,10 +197,10 @@ func (pr *protocol) reportResult(p *sharePartition, a ackRange, err error) {
 }
 
 func (pr *protocol) logFailedAck(res AckResult) {
-	msg := "acknowledgement failed; the group redelivers the records " + unlessFinished
 	if errors.Is(res.Err, errStaged) && pr.fates.isOn() {
-		msg = warnStaged
+		return // fates.markedStaged has logged it
 	}
+	const msg = "acknowledgement failed; the group redelivers the records " + unlessFinished
 	pr.log.Log(pr.warnings.Level(msg), msg, "group", pr.group,
 		"topic", res.Topic, "partition", res.Partition, "first", res.First, "last", res.Last, "status", res.Status.String(), "err", res.Err)
 }

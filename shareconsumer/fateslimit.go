@@ -5,10 +5,10 @@ import "cmp"
 // deliveryLimit is what fates knows of the group's share.delivery.count.limit. It is read only once a record could
 // be at the limit, so a consumer whose records succeed at their first delivery sends no request for it.
 type deliveryLimit struct {
-	isRequested bool  // readLimit was started
-	value       int64 // the limit; 0 until readLimit has finished
-	// undecided is the most delivered of the records that went back to the group while readLimit was
-	// running. readLimit then decides whether to warn of it.
+	isRequested bool  // learnLimit was started
+	value       int64 // the limit; 0 until learnLimit has finished
+	// undecided is the most delivered of the records that went back to the group while learnLimit was
+	// running. learnLimit then decides whether to warn of it.
 	undecided *lockedRecord
 }
 
@@ -19,19 +19,16 @@ func (f *fates) learnLimitFor(r *lockedRecord) {
 		return
 	}
 	f.limit.isRequested = true
-	pr.work.Go(f.readLimit)
+	pr.work.Go(f.learnLimit)
 }
 
-// readLimit reads the group's delivery limit. It assumes Kafka's default if the group has no setting, or the
-// consumer may not read it. Unlike source.learnDeliveryLimit, it runs only once, and does not fall back on
-// the brokers' setting. mu is not held.
-func (f *fates) readLimit() {
+// learnLimit stores the group's delivery limit, and then judges the record that has waited for it. mu is not held.
+func (f *fates) learnLimit() {
 	pr := f.proto
-	settings, _ := pr.describeSettings(pr.closing, deliveryLimitSetting)
-	limit, _ := settings.Int(deliveryLimitSetting)
+	limit, _ := pr.readDeliveryLimit(pr.closing)
 	pr.mu.Lock()
 	defer pr.mu.Unlock()
-	f.limit.value = cmp.Or(limit, defaultDeliveryLimit)
+	f.limit.value = limit
 	if r := f.limit.undecided; r != nil {
 		f.limit.undecided = nil
 		f.returnedToGroup(r)

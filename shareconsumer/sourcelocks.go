@@ -6,15 +6,11 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/kafka/query"
-	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
@@ -122,34 +118,11 @@ func (s *source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	if limit, responded := s.groupSetting(ctx, deliveryLimitSetting); responded {
-		limit = cmp.Or(limit, defaultDeliveryLimit)
+	limit, responded := s.proto.readDeliveryLimit(ctx)
+	if responded {
 		s.deliveryLimit.Store(limit)
 		s.proto.keepFrom(limit)
 	}
-}
-
-// groupSetting returns a positive setting of the group, or else the brokers' default for all groups. It
-// returns 0 if there is neither, or an ACL is missing.
-func (s *source) groupSetting(ctx context.Context, key string) (value int64, responded bool) {
-	settings, _ := s.proto.describeSettings(ctx, key)
-	if settings == nil {
-		return 0, false
-	}
-	value, _ = settings.Int(key)
-	if value > 0 {
-		return value, true
-	}
-	// Before Kafka 4.3 only the brokers have it, and each describes only itself.
-	brokers, _ := s.proto.tc.Brokers(ctx)
-	if len(brokers) == 0 {
-		return 0, false
-	}
-	brokerKey := "group." + key
-	node := brokers[rand.IntN(len(brokers))]
-	settings, _ = query.DescribeConfigs(ctx, s.proto.tc, transport.Node(node), kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(node)), brokerKey)
-	value, _ = settings.Int(brokerKey)
-	return max(value, 0), settings != nil
 }
 
 const (
@@ -170,7 +143,7 @@ func (s *source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Pee
 	s.peekedAt = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
-	window, _ := s.groupSetting(ctx, windowSetting)
+	window, _ := s.proto.groupSetting(ctx, windowSetting)
 	at := behind.Offset + cmp.Or(window, defaultWindow)
 	cl, err := kgo.NewClient(append(door.Of(s.cfg.Client).Settings(),
 		kgo.WithContext(ctx), kgo.DisableClientMetrics(), kgo.DisableFetchSessions(), kgo.FetchIsolationLevel(kgo.ReadCommitted()),

@@ -73,3 +73,15 @@ func TestRejoiningIsLoggedOnceAMinute(t *testing.T) {
 		require.Equal(k, 1, log.Count("WARN", "no longer knows the member"))
 	})
 }
+
+func TestMarkOfAStagedRecordIsLoggedOnceAtAnyLevel(t *testing.T) {
+	eachProgram(t, func(p *program) {
+		log := &testkit.Log{Verbosity: kgo.LogLevelDebug}
+		p.nc = p.Client(kgo.WithLogger(log))
+		a, b := p.receive()
+		p.begin(a, b)
+		a.Ack(kgo.AckRelease)
+		p.commit()
+		require.Len(p, log.Lines(saysStaged), 1)
+	})
+}
