@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
@@ -97,7 +98,7 @@ func TestCloseWithDeadBrokers(t *testing.T) {
 
 func TestCloseIsBoundedWhateverTheDialerDoes(t *testing.T) {
 	t.Parallel()
-	var log logRecorder
+	log := testkit.Log{Verbosity: kgo.LogLevelDebug}
 	stuck := make(chan struct{})
 	dialing := make(chan struct{}, 10)
 	var dials atomic.Int32
@@ -121,7 +122,7 @@ func TestCloseIsBoundedWhateverTheDialerDoes(t *testing.T) {
 		t.Fatal("Close hangs")
 	}
 	require.Empty(t, done)
-	require.True(t, log.has("timed out closing the netclient; remaining requests will finish in the background"))
+	require.Contains(t, log.Messages(), "timed out closing the netclient; remaining requests will finish in the background")
 	close(stuck)
 	require.ErrorIs(t, (<-done).err, kgo.ErrClientClosed)
 }

@@ -12,12 +12,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/testkit"
 )
 
 func TestUnreachableBrokersAreLoggedRarely(t *testing.T) {
 	for _, level := range []kgo.LogLevel{kgo.LogLevelWarn, kgo.LogLevelDebug} {
 		synctest.Test(t, func(t *testing.T) {
-			log := &lineLog{level: level}
+			log := &testkit.Log{Verbosity: level}
 			c, err := transport.New(transport.Options{Kgo: []kgo.Opt{
 				kgo.SeedBrokers("first.test:9092", "second.test:9092"), kgo.WithLogger(log),
 				kgo.Dialer(func(context.Context, string, string) (net.Conn, error) { return nil, errors.New("down") }),
@@ -33,8 +34,8 @@ func TestUnreachableBrokersAreLoggedRarely(t *testing.T) {
 				time.Sleep(time.Second) // the bubble's clock
 			}
 			for _, addr := range []string{"first.test", "second.test"} {
-				require.Len(t, log.having("WARN", "unable to open connection", addr), 3)
-				require.Equal(t, level == kgo.LogLevelDebug, len(log.having("DEBUG", "unable to open connection", addr)) > 0)
+				require.Len(t, log.Lines("WARN", "unable to open connection", addr), 3)
+				require.Equal(t, level == kgo.LogLevelDebug, len(log.Lines("DEBUG", "unable to open connection", addr)) > 0)
 			}
 		})
 	}

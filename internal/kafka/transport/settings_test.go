@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/testkit"
 )
 
 type pool struct{}
@@ -28,7 +29,7 @@ func (pool) PutDecompressBytes([]byte)                                  {}
 var settings = map[string]kgo.Opt{
 	"ClientID":                         kgo.ClientID("id"),
 	"SoftwareNameAndVersion":           kgo.SoftwareNameAndVersion("name", "1.0"),
-	"WithLogger":                       kgo.WithLogger(new(logRecorder)),
+	"WithLogger":                       kgo.WithLogger(&testkit.Log{Verbosity: kgo.LogLevelDebug}),
 	"RequestTimeoutOverhead":           kgo.RequestTimeoutOverhead(7 * time.Second),
 	"ConnIdleTimeout":                  kgo.ConnIdleTimeout(8 * time.Second),
 	"Dialer":                           kgo.Dialer(func(context.Context, string, string) (net.Conn, error) { return nil, nil }),
