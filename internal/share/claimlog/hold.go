@@ -1,9 +1,17 @@
 package claimlog
 
-// hold keeps a view's floor from passing records that the member may have to claim after the group
-// has archived them. The floor only summarizes: a view that ignores it still has every claim that it
-// has read, so it validates such a claim exactly. Other members find the records below their floor,
-// or see the claim.
+// hold is an upper limit for a view's floors. (Every record below a floor counts as done.)
+//
+// Without it, a record could be lost in its last delivery:
+//
+//  1. A member loses its lock on offset 7. The group archives the record, and never delivers it again.
+//  2. Another member sees that the group has finished offset 7, and advances the floor to 8.
+//  3. The first member still has the record, and claims it to commit its output or its dead letter.
+//     The claim is rejected, because 7 is below the floor.
+//
+// The first member therefore holds the floor of its own view at 7. That is safe, because a floor is only a
+// summary: the view still has every claim that it has read, so it knows whether anyone has committed 7. No other
+// member can commit 7 again, because it either finds 7 below its own floor or sees the claim.
 type hold struct {
 	group string
 	from  map[Partition]int64 // the lowest offset in each partition that the floor must not pass
@@ -17,8 +25,8 @@ func (h hold) limit(group string, p Partition, floor int64) int64 {
 	return floor
 }
 
-// Hold keeps the records from these offsets on from being [Forgotten], until the next call. That
-// lasts only while the member misses no entry, so it must keep reading the log and calling Hold.
+// Hold prevents the records at or after the given offsets from becoming [Forgotten]. Each call replaces the
+// previous hold. A hold ends if the member misses an entry, so the member must keep reading the log and calling Hold.
 func (l *Log) Hold(from map[Partition]int64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

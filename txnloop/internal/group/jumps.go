@@ -67,13 +67,13 @@ type skip struct {
 	logStart int64
 }
 
-// queueSkip makes the running poll, or else the next poll, return a skip. s.mu is held.
+// queueSkip makes the running poll, or else the next poll, return a skip. ms.mu is held.
 func (ms *membership) queueSkip(a *assignment, logStart int64) {
 	ms.skips = append(ms.skips, skip{a: a, next: a.next, logStart: logStart})
 	ms.interrupt()
 }
 
-// takeSkips returns an empty batch for each skip after which nothing was fetched. s.mu is held.
+// takeSkips returns an empty batch for each skip after which nothing was fetched. ms.mu is held.
 func (ms *membership) takeSkips() (batches []scheduler.Batch[*kgo.Record]) {
 	for _, s := range ms.skips {
 		a := s.a

@@ -76,7 +76,7 @@ func (a *assignment) overridesReset(logStart, to int64) bool {
 }
 
 // fellBehind handles a position that retention has deleted, after which kgo has jumped to an offset. It
-// may leave a rewind pending. s.mu is held.
+// may leave a rewind pending. ms.mu is held.
 func (ms *membership) fellBehind(a *assignment, logStart, to int64) scheduler.Failure {
 	f := a.jumpTo(min(logStart, to))
 	switch {

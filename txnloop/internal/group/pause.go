@@ -48,7 +48,7 @@ func (s *Source) PauseFetch(p scheduler.PauseFetch) {
 	})
 }
 
-// setPause changes the kind of a's pause, and applies it. s.mu is held.
+// setPause changes the kind of a's pause, and applies it. ms.mu is held.
 func (ms *membership) setPause(a *assignment, to pauseState) {
 	a.pause = to
 	a.lateParts = 0
@@ -56,7 +56,7 @@ func (ms *membership) setPause(a *assignment, to pauseState) {
 }
 
 // applyPause pauses or resumes a partition in kgo to match a.pause. It must be called again whenever a's records may
-// have left kgo. s.mu is held.
+// have left kgo. ms.mu is held.
 func (ms *membership) applyPause(a *assignment) {
 	hasNothingToKeep := a.pause == pausedKeeping && !a.isInKgo()
 	ms.setPausedInKgo(a, a.pause == pausedDropping || hasNothingToKeep)

@@ -9,13 +9,13 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
-// Rewind sets the position at which a paused partition will resume. The rewind stays pending until a partition that
-// needs one is resumed, because it makes kgo drop what it has buffered for all partitions.
+// Rewind sets the position at which a paused partition will resume. kgo is not told yet, because SetOffsets makes it
+// drop what it has buffered for all partitions. All pending rewinds are carried out when one of their partitions resumes.
 func (s *Source) Rewind(to scheduler.Offset, serial int) {
 	s.withAssignment(to.Partition, func(_ *membership, a *assignment) {
 		a.rewindTo = &to.Position
-		a.rewinds = serial
-		a.unverified = nil
+		a.rewinds = serial // later batches repeat it, so that the scheduler can tell them from earlier ones
+		a.unverified = nil // the next record follows this rewind, so it says nothing about an earlier seek
 	})
 }
 
@@ -36,14 +36,16 @@ func (ms *membership) rewind() {
 		offsets[key.topic][key.index] = kgo.EpochOffset{Epoch: to.LeaderEpoch, Offset: to.Offset}
 		a.next = to.Offset
 		a.rewindTo = nil
+		// After SetOffsets, kgo jumps to ConsumeResetOffset if retention deletes the position. That could skip
+		// records, so the loop must override the jump wherever the log starts: see logstart.go.
 		a.noResetUpTo = math.MaxInt64
-		a.bufferedTo.Store(0)
+		a.bufferedTo.Store(0) // SetOffsets drops the records that kgo has buffered
 	}
 	ms.mu.Unlock()
 	ms.cl.SetOffsets(offsets)
 }
 
-// rewindSoon interrupts the running poll, and makes the next one begin with a rewind of a. s.mu is held.
+// rewindSoon interrupts the running poll, and makes the next one begin with a rewind of a. ms.mu is held.
 func (ms *membership) rewindSoon(a *assignment, to scheduler.Position) {
 	a.rewindTo = &to
 	ms.mustRewind = true

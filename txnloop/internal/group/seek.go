@@ -63,7 +63,7 @@ func (ms *membership) seekOverFinished(fetches kgo.Fetches) {
 }
 
 // planSeeks plans a seek for each partition that a poll has left in a long finished range. It reports whether the
-// poll has ended a round. s.mu is held.
+// poll has ended a round. ms.mu is held.
 func (ms *membership) planSeeks(fetches kgo.Fetches) (endsRound bool) {
 	heldBytes := ms.cl.BufferedFetchBytes()
 	heldRecords := ms.cl.BufferedFetchRecords()
@@ -116,7 +116,7 @@ func (a *assignment) possibleSeek(f *kgo.FetchPartition, bytes int64) seek {
 	}
 }
 
-// startSeeks ends a round. If its seeks save more bytes than kgo would drop, it makes them pending rewinds. s.mu is held.
+// startSeeks ends a round. If its seeks save more bytes than kgo would drop, it makes them pending rewinds. ms.mu is held.
 func (ms *membership) startSeeks() (isWorthIt bool) {
 	defer clear(ms.seeks)
 	var saved int64
@@ -142,7 +142,7 @@ func (ms *membership) startSeeks() (isWorthIt bool) {
 }
 
 // verifySeek checks the first record after a seek, and undoes the seek if the skipped offsets may have new
-// records. s.mu is held.
+// records. ms.mu is held.
 func (ms *membership) verifySeek(a *assignment, first *kgo.Record) {
 	s := a.unverified
 	a.unverified = nil

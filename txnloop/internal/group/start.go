@@ -139,7 +139,7 @@ func (ms *membership) beginAssignments(positions map[partitionKey]scheduler.Posi
 }
 
 // newAssignment returns an assignment with the next epoch. It moves a linked handler's note out of m.Sections, so
-// that commits do not repeat it with the other sections. s.mu is held.
+// that commits do not repeat it with the other sections. ms.mu is held.
 func (ms *membership) newAssignment(key partitionKey, topicID [16]byte, at scheduler.Position, m offsetmeta.Metadata) *assignment {
 	ms.lastEpoch++
 	note := m.Sections[loopcall.NoteSection]
