@@ -16,6 +16,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
@@ -201,9 +202,8 @@ func (g *consumerGroup) checkBroker(ctx context.Context) ([]kgo.Opt, error) {
 // serve only the first few. Without a session, kgo rotates the partitions itself. Newer brokers keep their sessions,
 // which spare an idle member most of its traffic.
 func hasFairFetchSessions(versions *kversion.Versions) bool {
-	const withMaxTimestamp = 7 // the first such version of ListOffsets
 	listOffsets, _ := versions.LookupMaxKeyVersion(int16(kmsg.ListOffsets))
-	return listOffsets >= withMaxTimestamp || versions.HasKey(int16(kmsg.DescribeTransactions))
+	return listOffsets >= request.MaxTimestampVersion || versions.HasKey(int16(kmsg.DescribeTransactions))
 }
 
 // run runs one member.

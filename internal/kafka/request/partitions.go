@@ -37,8 +37,12 @@ const (
 const (
 	Latest       = -1 // the high watermark, or with ReadCommitted the last stable offset
 	Earliest     = -2 // the start offset
-	MaxTimestamp = -3 // the record with the highest timestamp; before v7, the oldest record
+	MaxTimestamp = -3 // the record with the highest timestamp
 )
+
+// MaxTimestampVersion is the first version of ListOffsets that knows [MaxTimestamp]. In an earlier one, a broker
+// takes it for an ordinary time, and returns its oldest record without an error.
+const MaxTimestampVersion = 7
 
 // ListOffsets requests each partition's first offset that is no older than timestamp.
 func ListOffsets(timestamp int64, isolation int8, topics ...Topic) *kmsg.ListOffsetsRequest {
