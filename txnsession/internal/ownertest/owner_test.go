@@ -43,7 +43,7 @@ func (w *world) suffer(faults []faultnet.Action, meanwhile func()) *process {
 	var other sync.WaitGroup
 	other.Go(meanwhile)
 	p.disrupt()
-	pause(w.upTo(2 * time.Second))
+	testkit.Pause(w.upTo(2 * time.Second))
 	heal()
 	stop()
 	other.Wait()
@@ -100,11 +100,11 @@ func testTakeover(t *testing.T, seeds uint64, kind clusterKind) {
 	eachSeed(t, seeds, kind, func(w *world) {
 		rival := w.newProcess()
 		older := w.suffer(losses, func() {
-			pause(w.upTo(2 * w.timeout))
+			testkit.Pause(w.upTo(2 * w.timeout))
 			rival.initialize()
 			for range w.intN(2 * w.size) { // few, so that its epochs stay close to the older pool's
 				_ = rival.do(rival.kit.Within(time.Minute), pick(w, nil, errRollback, errRollback))
-				pause(w.upTo(time.Second))
+				testkit.Pause(w.upTo(time.Second))
 			}
 		})
 		err := older.useEveryID()

@@ -78,10 +78,6 @@ func (w *world) upTo(d time.Duration) time.Duration { return time.Duration(w.int
 
 func pick[T any](w *world, values ...T) T { return values[w.intN(len(values))] }
 
-func pause(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
-}
-
 // process is a pool with a network of its own.
 type process struct {
 	*world
@@ -142,29 +138,29 @@ func (p *process) inject(actions ...faultnet.Action) (heal func()) {
 func (p *process) disrupt() {
 	nw := p.kit.Net
 	for range 1 + p.intN(3) {
-		pause(p.upTo(2 * time.Second))
+		testkit.Pause(p.upTo(2 * time.Second))
 		if p.intN(2) == 0 {
 			cut := nw.Inject(faultnet.Fault{
 				Key: int16(pick(p.world, sessionRequests...)), Node: faultnet.Any, Action: pick(p.world, faultnet.CutAfter, faultnet.CutBefore),
 			})
 			_ = cut.WaitHits(p.kit.Within(time.Second), 1) // the callers may send no such request
-			pause(time.Microsecond)
+			testkit.Pause(time.Microsecond)
 			cut.Remove()
 		}
 		length := p.upTo(3 * p.timeout)
 		switch p.intN(4) {
 		case 0:
 			nw.BlackholeAll()
-			pause(length)
+			testkit.Pause(length)
 			nw.HealAll()
 		case 1:
 			node := int32(p.intN(p.brokers))
 			require.NoError(p, p.cluster.KillNode(node))
-			pause(length)
+			testkit.Pause(length)
 			require.NoError(p, p.cluster.RestartNode(node))
 		default:
 			nw.DownAll()
-			pause(length)
+			testkit.Pause(length)
 			nw.UpAll()
 		}
 	}
@@ -178,7 +174,7 @@ func (p *process) serve(callers int, longestPause time.Duration) (stop func()) {
 		running.Go(func() {
 			for ctx.Err() == nil {
 				p.call()
-				pause(time.Millisecond + p.upTo(longestPause))
+				testkit.Pause(time.Millisecond + p.upTo(longestPause))
 			}
 		})
 	}
@@ -213,7 +209,7 @@ func (p *process) call() {
 	}
 	switch p.intN(12) {
 	case 0:
-		pause(p.timeout + p.upTo(time.Second))
+		testkit.Pause(p.timeout + p.upTo(time.Second))
 		_ = s.Commit(ctx)
 	case 1, 2, 3:
 		_ = s.Commit(ctx)
@@ -280,7 +276,7 @@ func (p *process) useEveryID() error {
 		case id == "" && txnsession.IsFatal(err) && p.hasStopped(), ctx.Err() != nil:
 			return err
 		}
-		pause(100 * time.Millisecond)
+		testkit.Pause(100 * time.Millisecond)
 	}
 	return nil
 }
@@ -294,7 +290,7 @@ func (p *process) hasStopped() bool {
 // requireReportedOutcomes compares the topic with what Do has reported.
 func (p *process) requireReportedOutcomes() {
 	p.Helper()
-	pause(2 * p.timeout) // a pool that has stopped may have left a transaction open
+	testkit.Pause(2 * p.timeout) // a pool that has stopped may have left a transaction open
 	count := make(map[string]int)
 	for _, value := range testkit.Values(p.kit.Committed()) {
 		count[value]++
