@@ -24,7 +24,7 @@ type abortRequest struct {
 // later records without a report. s.mu is held.
 func (t *transaction) requestAbortLocked() {
 	t.closeGateLocked()
-	t.s.aborts.add()
+	t.s.aborts.Add()
 	t.abortRequest = abortRequest{isMade: true, wasPrepared: t.isPrepared()}
 }
 

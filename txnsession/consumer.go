@@ -7,7 +7,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/txn/polls"
 )
 
 // GroupMetadata identifies a member of a consumer group, so that the broker rejects
@@ -23,7 +25,7 @@ type GroupMetadata struct {
 
 	consumer *kgo.Client // nil unless the metadata came from GroupOf
 	topicIDs *topicIDs   // set by WithTopicIDs; a pointer keeps the struct comparable
-	runs     *pollRuns   // nil unless PolledBy needs SendOffsets to verify ownership
+	runs     *polls.Runs // nil unless PolledBy needs SendOffsets to verify ownership
 	rejected error       // why SendOffsets must not use the metadata
 }
 
@@ -40,13 +42,15 @@ func GroupOf(cl *kgo.Client) GroupMetadata {
 	if cl == nil {
 		return g
 	}
-	g.Group, _ = cl.OptValue(kgo.ConsumerGroup).(string)
+	opts := kgocompat.NewReader(cl)
+	g.Group = kgocompat.Read[string](opts, kgo.ConsumerGroup)
 	if id, gen := cl.GroupMetadata(); id != "" {
 		g.MemberID, g.Generation = id, gen
 	}
-	if id, ok := cl.OptValue(kgo.InstanceID).(string); ok && id != "" {
+	if id := kgocompat.Read[string](opts, kgo.InstanceID); id != "" {
 		g.InstanceID = &id
 	}
+	g.rejected = opts.Err()
 	return g
 }
 
@@ -89,7 +93,11 @@ func (s *Session) checkConsumer(ctx context.Context, cl *kgo.Client) error {
 	if checked {
 		return nil
 	}
-	if isDisabled, ok := cl.OptValue(kgo.DisableAutoCommit).(bool); ok && !isDisabled {
+	isDisabled, err := kgocompat.Value[bool](cl, kgo.DisableAutoCommit)
+	if err != nil {
+		return err
+	}
+	if !isDisabled {
 		return ErrAutoCommit
 	}
 	resp, err := request.Metadata().RequestWith(ctx, cl)

@@ -5,14 +5,14 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
+	"github.com/ktxn/ktxn/internal/txn/polls"
 )
 
 // errNotPolled rejects offsets of records whose partitions the consumer may have lost.
 var errNotPolled = errors.New("the consumer has lost the partitions of these records, or has polled again before PolledBy: " +
 	"another member may process them; abort, and poll again")
-
-// offsetMap holds offsets by topic and partition, as kgo does.
-type offsetMap = map[string]map[int32]kgo.EpochOffset
 
 // Polled is what a transaction needs to know about the records of one poll:
 //
@@ -28,7 +28,7 @@ type Polled struct {
 	// their topics.
 	Group GroupMetadata
 
-	first offsetMap // the first record of each partition
+	first polls.Offsets // the first record of each partition
 }
 
 // PolledBy captures the offsets that cl just polled and its group membership. Call it
@@ -58,8 +58,8 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 	// kgo drops the position of a partition before it joins a generation in which
 	// another member can have it. So the membership is read first: if the position is
 	// still that of the poll afterward, the membership was valid for the records.
-	// See run for the exceptions.
-	p := Polled{Group: GroupOf(cl), Offsets: make(offsetMap), first: make(offsetMap)}
+	// See internal/txn/polls/runs.go for the exceptions.
+	p := Polled{Group: GroupOf(cl), Offsets: make(polls.Offsets), first: make(polls.Offsets)}
 	p.Group = p.Group.WithTopicIDs(fetchedIDs(fetches))
 	fetches.EachPartition(func(f kgo.FetchTopicPartition) {
 		if len(f.Records) == 0 {
@@ -75,16 +75,18 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 		}
 		p.Offsets[f.Topic][f.Partition] = kgo.EpochOffset{Epoch: last.LeaderEpoch, Offset: last.Offset + 1}
 	})
-	if cl != nil {
-		pollLogOf(cl).add(p)
+	if cl == nil {
+		return p
 	}
+	history := polls.Track(cl)
+	history.Uncommitted.Add(p.poll())
 	if p.Group.Group == "" {
 		return p // directly assigned partitions
 	}
-	at := positionsOf(cl)
+	at := polls.PositionsOf(cl)
 	for topic, parts := range p.Offsets {
 		for part, next := range parts {
-			now, moved := at.of(topic, part)
+			now, moved := at.Of(topic, part)
 			if now == next.Offset {
 				continue
 			}
@@ -94,10 +96,23 @@ func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
 			}
 		}
 	}
-	if tr := trackerOf(cl, p.Group.InstanceID != nil); tr != nil {
-		p.Group.runs = tr.add(p, at)
+	balancers, err := balancersOf(cl)
+	if err != nil {
+		p.Group.rejected = err
+		return p
 	}
+	p.Group.runs = history.Runs.Add(p.poll(), at, polls.Balancing{Balancers: balancers, IsStatic: p.Group.InstanceID != nil})
 	return p
+}
+
+// poll returns p in the form that package polls needs.
+func (p Polled) poll() polls.Poll {
+	under := polls.Membership{MemberID: p.Group.MemberID, Generation: p.Group.Generation}
+	return polls.Poll{Under: under, First: p.first, Next: p.Offsets}
+}
+
+func balancersOf(cl *kgo.Client) ([]kgo.GroupBalancer, error) {
+	return kgocompat.Value[[]kgo.GroupBalancer](cl, kgo.Balancers)
 }
 
 // fetchedIDs returns the IDs of the topics that have records in fetches.
@@ -127,18 +142,18 @@ func (p Polled) Rewind() {
 	if cl == nil {
 		return
 	}
-	pollLogOf(cl).forget(p)
+	polls.Track(cl).Uncommitted.Forget(p.poll())
 	if p.Group.Group == "" {
 		cl.SetOffsets(p.first)
 		return
 	}
 	member, generation := cl.GroupMetadata()
 	isSameGeneration := member == p.Group.MemberID && generation == p.Group.Generation
-	at := positionsOf(cl)
-	back := make(offsetMap)
+	at := polls.PositionsOf(cl)
+	back := make(polls.Offsets)
 	for topic, parts := range p.first {
 		for part, first := range parts {
-			now, moved := at.of(topic, part)
+			now, moved := at.Of(topic, part)
 			// In another generation, a position that hasn't moved is that of a new assignment.
 			isReassigned := !isSameGeneration && !moved
 			if now <= first.Offset || isReassigned {
@@ -148,42 +163,10 @@ func (p Polled) Rewind() {
 				back[topic] = make(map[int32]kgo.EpochOffset)
 			}
 			if p.Group.runs != nil {
-				first = p.Group.runs.rewind(partition{Topic: topic, Index: part}, first, at)
+				first = p.Group.runs.Rewind(partition{Topic: topic, Index: part}, first, at)
 			}
 			back[topic][part] = first
 		}
 	}
 	cl.SetOffsets(back)
-}
-
-// positions are the offsets that a kgo client reads next.
-type positions struct {
-	moved     offsetMap // kgo's uncommitted offsets: the positions that differ from the committed ones
-	committed offsetMap // the offsets that the client has fetched or committed for the group
-}
-
-func positionsOf(cl *kgo.Client) positions {
-	return positions{moved: cl.UncommittedOffsets(), committed: cl.CommittedOffsets()}
-}
-
-// of returns the position in a partition, and whether it differs from the offset that
-// the group had committed when the partition was assigned. Without an assignment the
-// position is -1.
-func (p positions) of(topic string, part int32) (offset int64, moved bool) {
-	if o, ok := p.moved[topic][part]; ok {
-		return o.Offset, true
-	}
-	if o, ok := p.committed[topic][part]; ok {
-		return o.Offset, false
-	}
-	return -1, false
-}
-
-// committedOffset returns the last offset that the client has fetched or committed for
-// the group, or -1.
-func (p positions) committedOffset(topic string, part int32) kgo.EpochOffset {
-	if o, ok := p.committed[topic][part]; ok {
-		return o
-	}
-	return kgo.EpochOffset{Epoch: -1, Offset: -1}
 }

@@ -19,7 +19,6 @@ import (
 var (
 	errNotAssigned = errors.New("the group is rebalancing or has reassigned partitions of these records: abort, rewind and poll again")
 	errProcessed   = errors.New("some of these records are already committed: abort, rewind and poll again")
-	errRestarted   = errors.New("the consumer has polled these records again: abort, rewind and poll again")
 )
 
 // unstableBound limits the wait for another transaction's pending offsets, which may
@@ -27,11 +26,11 @@ var (
 const unstableBound = 5 * time.Second
 
 // verifyRuns returns an error if the member may not own the records of the call, or if they
-// have been processed: see run. DescribeGroups does not report the generation, but if it
+// have been processed: see package polls. DescribeGroups does not report the generation, but if it
 // is no longer that of the poll, TxnOffsetCommit fails.
 func (o *offsetsSender) verifyRuns(ctx context.Context) error {
-	runs, err := o.group.runs.unverified(&o.call)
-	if len(runs) == 0 {
+	unverified, err := o.group.runs.Unverified(o.call.offsets)
+	if len(unverified) == 0 {
 		return err
 	}
 	assigned, classic, err := o.assignmentOf(ctx)
@@ -40,17 +39,17 @@ func (o *offsetsSender) verifyRuns(ctx context.Context) error {
 	}
 	var committed map[partition]kgo.EpochOffset
 	if classic {
-		committed, err = o.stableOffsets(ctx, runs)
+		committed, err = o.stableOffsets(ctx, unverified)
 		if err != nil {
 			return fmt.Errorf("unable to check the committed offsets: %w", err)
 		}
 	}
-	for key, r := range runs { // all of them, so that one Rewind is enough
+	for _, key := range unverified { // all of them, so that one Rewind is enough
 		if classic && !slices.Contains(assigned[key.Topic], key.Index) {
 			err = errNotAssigned
 			continue
 		}
-		isVerified := o.group.runs.verify(key, r, committed[key])
+		isVerified := o.group.runs.Verify(key, committed[key])
 		if !isVerified {
 			err = errProcessed
 		}
@@ -83,7 +82,10 @@ func (o *offsetsSender) assignmentOf(ctx context.Context) (assigned map[string][
 	if m < 0 {
 		return nil, false, nil
 	}
-	balancers := balancersOf(o.group.consumer)
+	balancers, err := balancersOf(o.group.consumer)
+	if err != nil {
+		return nil, true, err
+	}
 	b := slices.IndexFunc(balancers, func(b kgo.GroupBalancer) bool { return b.ProtocolName() == g.Protocol })
 	if g.State != "Stable" || b < 0 {
 		// Do not wait: with BlockRebalanceOnPoll, the rebalance waits for the caller.
@@ -96,14 +98,14 @@ func (o *offsetsSender) assignmentOf(ctx context.Context) (assigned map[string][
 	return assigned, true, nil
 }
 
-// stableOffsets returns the group's offsets for the partitions of runs, once no
+// stableOffsets returns the group's offsets for some partitions, once no
 // transaction has any pending.
-func (o *offsetsSender) stableOffsets(ctx context.Context, runs map[partition]*run) (map[partition]kgo.EpochOffset, error) {
+func (o *offsetsSender) stableOffsets(ctx context.Context, parts []partition) (map[partition]kgo.EpochOffset, error) {
 	o.s.mu.Lock()
 	mayBeOurs := slices.Contains(o.t.groups, o.group.Group) // this transaction's own offsets stay pending until it ends
 	o.s.mu.Unlock()
 	byTopic := make(map[string][]int32)
-	for key := range runs {
+	for _, key := range parts {
 		byTopic[key.Topic] = append(byTopic[key.Topic], key.Index)
 	}
 	began := time.Now()
@@ -121,7 +123,7 @@ func (o *offsetsSender) stableOffsets(ctx context.Context, runs map[partition]*r
 					worst = transport.WorseCode(int16(kmsg.OffsetFetch), worst, rp.ErrorCode)
 				}
 			}
-			return transport.CheckComplete(worst, "", returned, len(runs))
+			return transport.CheckComplete(worst, "", returned, len(parts))
 		},
 		StopIf: func(r transport.Result) bool {
 			staysPending := r.Code == kerr.UnstableOffsetCommit.Code && (mayBeOurs || time.Since(began) > unstableBound)
@@ -132,7 +134,7 @@ func (o *offsetsSender) stableOffsets(ctx context.Context, runs map[partition]*r
 	if res.Err != nil {
 		return nil, res.Err
 	}
-	committed := make(map[partition]kgo.EpochOffset, len(runs))
+	committed := make(map[partition]kgo.EpochOffset, len(parts))
 	for _, rt := range res.Resp.(*kmsg.OffsetFetchResponse).Topics {
 		for _, rp := range rt.Partitions {
 			committed[partition{Topic: rt.Topic, Index: rp.Partition}] = kgo.EpochOffset{Epoch: rp.LeaderEpoch, Offset: rp.Offset}

@@ -1,0 +1,166 @@
+package polls
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+)
+
+// kgo's GroupTransactSession rewinds its consumer after an abort. A program that comes from there may omit
+// Polled.Rewind, with this result:
+//
+//  1. It polls offsets 10 to 19, and aborts their transaction.
+//  2. It polls 20 to 29, and commits offset 30. Records 10 to 19 never get their output.
+//
+// This file detects step 2. It only warns, because a program may skip records on purpose, or keep them in memory
+// and process them along with the next poll.
+
+// pollClock counts the polls of all consumers in the process. Its value serves as a time that orders polls and aborts.
+var pollClock atomic.Uint64
+
+// maxAborts is how many times an AbortLog keeps.
+const maxAborts = 16
+
+// AbortLog holds the times, by pollClock, at which a session has recently given up a transaction. It is the
+// only evidence for a poll whose transaction has failed before SendOffsets. A nil log records nothing.
+type AbortLog struct {
+	mu    sync.Mutex
+	times []uint64
+}
+
+// Add records an abort now. It is called as soon as the abort is decided, since it may finish only after the next poll.
+func (l *AbortLog) Add() {
+	if l == nil {
+		return
+	}
+	now := pollClock.Load()
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	hasNeverPolled := now == 0
+	if hasNeverPolled || slices.Contains(l.times, now) {
+		return
+	}
+	if len(l.times) == maxAborts {
+		l.times = slices.Delete(l.times, 0, 1)
+	}
+	l.times = append(l.times, now)
+}
+
+// hasAbortBetween reports whether the session has aborted a transaction between two polls.
+func (l *AbortLog) hasAbortBetween(earlier, later polledRange) bool {
+	if l == nil {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return slices.ContainsFunc(l.times, func(at uint64) bool { return earlier.polledAt <= at && at < later.polledAt })
+}
+
+// Fate is the outcome of a transaction with polled offsets. A Log must not refer to the transaction
+// itself: that leads to the kgo client, which could then never be collected.
+type Fate struct{ isCommitted, isAborted atomic.Bool }
+
+// Settle records the outcome. If it is unknown, both arguments are false.
+func (f *Fate) Settle(isCommitted, isAborted bool) {
+	f.isCommitted.Store(isCommitted)
+	f.isAborted.Store(isAborted)
+}
+
+// Skipped is a range of records that were polled, aborted and not rewound.
+type Skipped struct{ First, Last int64 }
+
+// polledRange is the records of one poll in one partition.
+type polledRange struct {
+	first, next int64  // the offset of the first record, and the offset after the last
+	polledAt    uint64 // when the range was polled, by pollClock
+	sentIn      *Fate  // the last transaction whose offsets have included them; nil if none has
+}
+
+// maxRanges limits the ranges of a partition whose offsets are never sent.
+const maxRanges = 64
+
+// Log holds the recent polls of one consumer that are not known to be committed.
+type Log struct {
+	mu     sync.Mutex
+	under  Membership                  // the consumer's membership at its last poll
+	ranges map[partition][]polledRange // oldest first
+}
+
+// Add records a poll. After a rebalance the log starts over, since other members may have processed earlier polls.
+func (l *Log) Add(p Poll) {
+	now := pollClock.Add(1)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	hasRebalanced := l.under != p.Under
+	if hasRebalanced || l.ranges == nil {
+		l.under = p.Under
+		l.ranges = make(map[partition][]polledRange)
+	}
+	for topic, parts := range p.First {
+		for part, first := range parts {
+			key := partition{Topic: topic, Index: part}
+			l.dropFromLocked(key, first.Offset) // the consumer reads those again
+			ranges := l.ranges[key]
+			if len(ranges) == maxRanges {
+				ranges = slices.Delete(ranges, 0, 1)
+			}
+			l.ranges[key] = append(ranges, polledRange{first: first.Offset, next: p.Next[topic][part].Offset, polledAt: now})
+		}
+	}
+}
+
+// Forget removes a poll that is being rewound, and those after it.
+func (l *Log) Forget(p Poll) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for topic, parts := range p.First {
+		for part, first := range parts {
+			l.dropFromLocked(partition{Topic: topic, Index: part}, first.Offset)
+		}
+	}
+}
+
+// dropFromLocked removes the ranges that have records at or after offset. l.mu is held.
+func (l *Log) dropFromLocked(key partition, offset int64) {
+	if ranges, ok := l.ranges[key]; ok {
+		l.ranges[key] = slices.DeleteFunc(ranges, func(r polledRange) bool { return r.next > offset })
+	}
+}
+
+// Send records that a transaction includes offset. It returns the oldest range that this offset skips, if any. in is
+// the fate of the transaction, and aborts is the log of its session.
+func (l *Log) Send(key partition, offset int64, in *Fate, aborts *AbortLog) (skipped Skipped, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	ranges := l.ranges[key]
+	at := slices.IndexFunc(ranges, func(r polledRange) bool { return r.first < offset && offset <= r.next })
+	if at < 0 {
+		return Skipped{}, false
+	}
+	var kept []polledRange
+	for _, r := range ranges[:at] {
+		switch {
+		case r.sentIn != nil && r.sentIn.isCommitted.Load(): // it is done, and leaves the log
+		case r.isSkippedBy(ranges[at], aborts): // it leaves the log too, so that it is reported only once
+			if !ok {
+				skipped = Skipped{First: r.first, Last: r.next - 1}
+				ok = true
+			}
+		default:
+			r.sentIn = in
+			kept = append(kept, r)
+		}
+	}
+	ranges[at].sentIn = in
+	l.ranges[key] = slices.Replace(ranges, 0, at, kept...)
+	return skipped, ok
+}
+
+// isSkippedBy reports whether r was aborted, and the program has continued with a later poll instead of repeating r.
+func (r polledRange) isSkippedBy(later polledRange, aborts *AbortLog) bool {
+	if r.sentIn == nil { // its transaction may have been aborted before SendOffsets
+		return aborts.hasAbortBetween(r, later)
+	}
+	areRetriedTogether := r.sentIn == later.sentIn
+	return r.sentIn.isAborted.Load() && !areRetriedTogether
+}

@@ -1,0 +1,52 @@
+package polls_test
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/internal/txn/polls"
+)
+
+// logAfterAbort returns a log whose last transaction had records 0 to 9, and was aborted.
+func logAfterAbort() *polls.Log {
+	log := new(polls.Log)
+	fate := new(polls.Fate)
+	log.Add(tenFrom(0))
+	log.Send(input, 10, fate, nil)
+	fate.Settle(false, true)
+	return log
+}
+
+// continueWith adds a poll to log, and sends its offset in a new transaction. It returns what that skips.
+func continueWith(log *polls.Log, p polls.Poll, aborts *polls.AbortLog) polls.Skipped {
+	log.Add(p)
+	skipped, _ := log.Send(input, p.Next[input.Topic][0].Offset, new(polls.Fate), aborts)
+	return skipped
+}
+
+func TestAbortedPollIsReportedOnce(t *testing.T) {
+	log := logAfterAbort()
+	require.Equal(t, polls.Skipped{First: 0, Last: 9}, continueWith(log, tenFrom(10), nil))
+	require.Zero(t, continueWith(log, tenFrom(20), nil))
+}
+
+func TestRewindOrRebalanceSkipsNoPoll(t *testing.T) {
+	require.Zero(t, continueWith(logAfterAbort(), tenFrom(5), nil))
+	require.Zero(t, continueWith(logAfterAbort(), afterRebalance(tenFrom(10)), nil))
+
+	log := logAfterAbort()
+	log.Forget(tenFrom(0))
+	require.Zero(t, continueWith(log, tenFrom(10), nil))
+}
+
+func TestAbortWithoutOffsetsSkipsOnlyThePollBeforeIt(t *testing.T) {
+	log := new(polls.Log)
+	aborts := new(polls.AbortLog)
+	log.Add(tenFrom(0))
+	aborts.Add()
+	require.Equal(t, polls.Skipped{First: 0, Last: 9}, continueWith(log, tenFrom(10), aborts))
+
+	log.Add(tenFrom(20))
+	require.Zero(t, continueWith(log, tenFrom(30), aborts))
+}
