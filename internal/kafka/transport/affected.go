@@ -21,14 +21,6 @@ const (
 )
 
 const (
-	featureMetadataVersion = "metadata.version"
-	// firstAffected is the highest metadata.version that Kafka 4.3 supports. A broker lists that for its
-	// binary, whatever the cluster has finalized. No release with the fix is known, so there is no last one.
-	//
-	// The finalized metadata.version would not do. It stays at the old release's level throughout a rolling
-	// upgrade, which is just when partitions lose their leaders.
-	firstAffected = 30
-
 	// releaseWait is how long a caller waits for brokers to report their release.
 	releaseWait = time.Second
 	// releaseRetry is the time between two queries of a broker that has not responded.
@@ -71,10 +63,8 @@ func (rs *releases) update(node int32, change func(*release)) {
 // noteRelease records the release in a broker's response. node is negative if it is unknown.
 func (c *Client) noteRelease(node int32, resp *kmsg.ApiVersionsResponse) {
 	rs := &c.topics.outages.releases
-	for _, f := range resp.SupportedFeatures {
-		if f.Name == featureMetadataVersion && f.MaxVersion >= firstAffected {
-			rs.affected.Store(true)
-		}
+	if slices.ContainsFunc(resp.SupportedFeatures, losesMarkers) {
+		rs.affected.Store(true)
 	}
 	if node >= 0 {
 		rs.update(node, func(r *release) {

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -140,7 +139,7 @@ func (l *ledger) describeShared(ctx context.Context) (txnState, error) {
 
 // warnUnchecked logs that the ID continues without a check. where holds further keys and values for the log.
 func (l *ledger) warnUnchecked(err error, where ...any) {
-	if errors.Is(err, kerr.UnsupportedVersion) {
+	if transport.CannotDescribe(err) {
 		return // such a broker does not have the bug
 	}
 	l.w.tc.Logger().Log(kgo.LogLevelWarn, `cannot check for lost transaction markers, and continues without; if read_committed consumers are blocked, run "ktxn hanging"`,
