@@ -45,7 +45,7 @@ func (s *Session) hasUnfinishedAbortLocked() bool {
 
 // finishRequestedAbort does for Begin what a further Abort would do, if one has failed. It holds the slot
 // as an Abort, so that a concurrent Abort joins it and a concurrent Commit is rejected.
-func (s *Session) finishRequestedAbort(ctx context.Context, op string) error {
+func (s *Session) finishRequestedAbort(ctx context.Context) error {
 	s.mu.Lock()
 	if !s.hasUnfinishedAbortLocked() {
 		s.mu.Unlock()
@@ -54,12 +54,12 @@ func (s *Session) finishRequestedAbort(ctx context.Context, op string) error {
 	if s.busy {
 		// The running call may be waiting for a promise or a participant that has called Begin.
 		defer s.mu.Unlock()
-		e := s.stateErrorLocked(op)
+		e := s.stateErrorLocked(opBegin)
 		e.Allowed = slices.DeleteFunc(e.Allowed, func(call string) bool { return call == statemachine.CallBegin.String() })
 		return e
 	}
 	if !s.trySlotLocked(statemachine.CallAbort) {
-		if err := s.awaitSlotLocked(ctx, statemachine.CallAbort, op); err != nil {
+		if err := s.awaitSlotLocked(ctx, statemachine.CallAbort, opBegin); err != nil {
 			s.mu.Unlock()
 			return err
 		}
@@ -69,5 +69,5 @@ func (s *Session) finishRequestedAbort(ctx context.Context, op string) error {
 		s.mu.Unlock()
 		return nil
 	}
-	return s.endAndUnlock(ctx, op, false)
+	return s.endAndUnlock(ctx, opBegin, false)
 }

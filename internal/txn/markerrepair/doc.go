@@ -162,7 +162,8 @@
 //	txnsession/initialize.go    openLedger, Hold
 //	txnsession/takeover.go      BeforeInitRetry
 //	txnsession/owner.go         Observe
-//	txnsession/begin.go         BeforeBegin, trackWrites
+//	txnsession/begin.go         trackWrites
+//	txnsession/begin_recover.go  BeforeBegin
 //	txnsession/participant.go   admitPartition, Accepted, WroteAt
 //	txnsession/partitions.go    admitPartition, Accepted; admitAndAdd becomes Lane.Do
 //	txnsession/offsets.go       ledgerOffsets, admit, Accepted; admitAndAdd becomes Lane.Do
@@ -175,6 +176,7 @@
 //	shareconsumer               adoptOrphans
 //	txnloop/internal/group      adoptOrphans
 //
-// The same bug is the reason for outages.go and affected.go in internal/kafka/transport, and for lostmarker.go in
-// internal/share/claimlog. They do not depend on this package. txnsession/delayedoffsets.go uses affected.go.
+// The same bug is the reason for outages.go, affected.go and losesMarkers in internal/kafka/transport, and for
+// internal/share/claimlog/lostmarker.go. They do not depend on this package.
+// txnsession/delayedoffsets.go uses affected.go.
 package markerrepair
