@@ -39,5 +39,12 @@ func Locks(s *Session) int {
 	return -1
 }
 
-// ForLoop is UseForLoop as an option.
-func ForLoop() Opt { return sessionOpt{func(c *config) { c.ofLoop, c.hasExactTimeout = true, true }} }
+// ForLoop sets a session up as txnloop does, with the same calls.
+func ForLoop() Opt {
+	return sessionOpt{func(c *config) {
+		s := &inside{cfg: *c}
+		s.SetManaged()
+		s.UseForLoop()
+		*c = s.cfg
+	}}
+}
