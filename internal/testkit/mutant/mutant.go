@@ -1,5 +1,5 @@
-// Package mutant breaks one rule of the outbox, the inbox, the marker repair, txnloop's flow control, its search for poison
-// records or a table at a time, to show that a test notices.
+// Package mutant breaks one rule of the library at a time, to show that a test notices. Each subject, such as the inbox or
+// the marker repair, has a file that lists its mutants.
 //
 // A mutant is a change to the text of the library, which the go command applies with -overlay. So the
 // library needs no switch that turns a rule off, and the checkout is not modified.

@@ -1,5 +1,4 @@
-// Command mutants breaks each rule of the outbox, the inbox, the marker repair, txnloop's flow control and a table in
-// turn, and fails unless the rule's test does.
+// Command mutants breaks each rule that package mutant lists in turn, and fails unless the rule's test does.
 //
 //	go run ./internal/testkit/mutant/cmd/mutants [-v] [regexp]
 //
