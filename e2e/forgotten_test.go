@@ -18,7 +18,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// txnsession/forgotten.go explains how a coordinator forgets. A forgotten partition gets no marker, so its records
+// txnsession/end_forgotten.go explains how a coordinator forgets. A forgotten partition gets no marker, so its records
 // hold up consumers, and then take the outcome of the ID's next transaction.
 func TestTransactionEndsInThePartitionsThatItsCoordinatorForgets(t *testing.T) {
 	kafkatest.Needs(t, kafkatest.TV2)

@@ -19,7 +19,7 @@ import (
 // Likewise, a delayed Produce could arrive after its transaction's abort marker. Before TV2, Begin
 // therefore reinitializes, which bumps the epoch, after any request that got no response, after a
 // failed transaction is aborted, and after a prepared one, for which another process may send an EndTxn.
-// The shared epoch needs four more safeguards: mayBeStale, resume_check.go, fencingabort.go and delayedoffsets.go.
+// The shared epoch needs four more safeguards: mayBeStale, resume_check.go, end_fencing.go and offsets_delayed.go.
 //
 // docs/lost-markers.md lists the limits before Kafka 3.7. One more remains on later releases: a delayed
 // AddPartitionsToTxn or AddOffsetsToTxn can open an empty transaction after a commit. The next Begin

@@ -9,9 +9,9 @@ import (
 // Before Begin opens a transaction, it recovers from whatever has gone wrong since the last Begin. A healthy session
 // needs none of these steps:
 //
-//  1. If an Abort has failed, it finishes that abort (abortrequest.go).
+//  1. If an Abort has failed, it finishes that abort (begin_abort.go).
 //  2. If the last Begin has failed in step 5, it reinitializes the session.
-//  3. If another process may be taking over the ID, it waits for that process (yield.go).
+//  3. If another process may be taking over the ID, it waits for that process (owner_yield.go).
 //  4. If there was an outage, it checks for lost markers and repairs them (lostmarker.go).
 //  5. If the epoch must not be used again, it reinitializes the session (begin_epoch.go).
 //  6. If it has waited in step 3, it queries the owner of the ID, unless step 5 has done so.

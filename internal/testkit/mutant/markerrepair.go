@@ -26,9 +26,9 @@ func init() {
 		repairMutant("markerrepair/admits-a-retried-write-without-a-check", "TestRetriedWriteWaitsForTheRepair",
 			Edit{admit, "!hasTouched || retry {", "!hasTouched {"}),
 		repairMutant("markerrepair/misses-an-abort-that-a-rejected-commit-reveals", lateWriteTest,
-			Edit{"txnsession/finish.go", "t.foundAborted || c.verdict == Aborted", "false"}),
+			Edit{"txnsession/end_finish.go", "t.foundAborted || c.verdict == Aborted", "false"}),
 		repairMutant("markerrepair/misses-an-abort-that-a-rejected-write-reveals", lateWriteTest,
-			Edit{"txnsession/fail.go", "s.txn.foundAborted = true", ""}),
+			Edit{"txnsession/session_fail.go", "s.txn.foundAborted = true", ""}),
 		repairMutant("markerrepair/assumes-no-timeout-if-a-tv2-abort-succeeds", lateWriteTest,
 			Edit{session, "hidesTimeout := t.tv2() ||", "hidesTimeout :="}),
 		repairMutant("markerrepair/assumes-no-timeout-if-initialize-succeeds", lateWriteTest, Edit{session, "|| s.state == StateInitializing", ""}),
@@ -144,6 +144,6 @@ func init() {
 
 		// Inference 19: the next marker after a transaction's witness is that transaction's.
 		repairMutant("markerrepair/reads-the-outcome-from-a-marker-that-follows-an-outage", "TestOutcomeBeforeTV2IgnoresAMarkerThatFollowsAnOutage",
-			Edit{"txnsession/witness.go", "case !commitBumps && mayFollowLoss():", "case false:"}),
+			Edit{"txnsession/outcome_marker.go", "case !commitBumps && mayFollowLoss():", "case false:"}),
 	)
 }

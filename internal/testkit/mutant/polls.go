@@ -24,6 +24,6 @@ func init() {
 		pollsMutant("polls/warns-after-a-rebalance", "TestRewindOrRebalanceSkipsNoPoll", Edit{skipped, "l.under != p.Under", "false"}),
 		pollsMutant("polls/blames-an-abort-before-the-poll", "TestAbortWithoutOffsetsSkipsOnlyThePollBeforeIt", Edit{skipped, "earlier.polledAt <= at && ", ""}),
 		pollsMutant("polls/blames-the-abort-of-another-request", "TestAbortBeforeSendOffsetsSkipsAPollOnlyOutsideAPool",
-			Edit{"txnsession/poolrequest.go", "s.aborts = nil", ""}).in("txnsession"),
+			Edit{"txnsession/pool_request.go", "s.aborts = nil", ""}).in("txnsession"),
 	)
 }

@@ -157,26 +157,26 @@
 // directory, txnsession/lostmarker.go, and orphans.go in internal/loop/sources and
 // txnloop/internal/group. Then delete what the compiler reports:
 //
-//	txnsession/session.go       the fields ledger and confirmation
-//	txnsession/transaction.go   the fields ledger and foundAborted
-//	txnsession/initialize.go    openLedger, Hold
-//	txnsession/takeover.go      BeforeInitRetry
-//	txnsession/owner.go         Observe
-//	txnsession/begin.go         trackWrites
-//	txnsession/begin_recover.go  BeforeBegin
-//	txnsession/participant.go   admitPartition, Accepted, WroteAt
-//	txnsession/partitions.go    admitPartition, Accepted; admitAndAdd becomes Lane.Do
-//	txnsession/offsets.go       ledgerOffsets, admit, Accepted; admitAndAdd becomes Lane.Do
-//	txnsession/register.go      confirmMarkers, suspectsMarker
-//	txnsession/finish.go        expectMarkersLocked, confirmation
-//	txnsession/poolidle.go      Repairing
-//	txnsession/inside.go        LedgerEnv, PredecessorWrote, AnnounceWrite, DroppedWrite, SuspectsMarker
+//	txnsession/session.go             the fields ledger and confirmation
+//	txnsession/transaction.go         the fields ledger and foundAborted
+//	txnsession/initialize.go          openLedger, Hold
+//	txnsession/initialize_request.go  BeforeInitRetry
+//	txnsession/owner.go               Observe
+//	txnsession/begin.go               trackWrites
+//	txnsession/begin_recover.go       BeforeBegin
+//	txnsession/work_participant.go    admitPartition, Accepted, WroteAt
+//	txnsession/work_partitions.go     admitPartition, Accepted; admitAndAdd becomes Lane.Do
+//	txnsession/offsets.go             ledgerOffsets, admit, Accepted; admitAndAdd becomes Lane.Do
+//	txnsession/work_register.go       confirmMarkers, suspectsMarker
+//	txnsession/end_finish.go          expectMarkersLocked, confirmation
+//	txnsession/pool_idle.go           Repairing
+//	txnsession/inside.go              LedgerEnv, PredecessorWrote, AnnounceWrite, DroppedWrite, SuspectsMarker
 //	outbox                      PredecessorWrote
-//	internal/txn/writer         AnnounceWrite, DroppedWrite, SuspectsMarker
-//	shareconsumer               adoptOrphans
-//	txnloop/internal/group      adoptOrphans
+//	internal/txn/writer               AnnounceWrite, DroppedWrite, SuspectsMarker
+//	shareconsumer                     adoptOrphans
+//	txnloop/internal/group            adoptOrphans
 //
 // The same bug is the reason for outages.go, affected.go and losesMarkers in internal/kafka/transport, and for
 // internal/share/claimlog/lostmarker.go. They do not depend on this package.
-// txnsession/delayedoffsets.go uses affected.go.
+// txnsession/offsets_delayed.go uses affected.go.
 package markerrepair

@@ -8,7 +8,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// Request is one call of Pool.Do. txnsession/poolrequest.go explains which of its records are rejected.
+// Request is one call of Pool.Do. txnsession/pool_request.go explains which of its records are rejected.
 type Request interface {
 	// IsLate reports whether the request has failed, and ctx comes from it. It is called under Writer.mu.
 	IsLate(ctx context.Context) bool

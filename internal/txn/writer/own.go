@@ -119,7 +119,7 @@ func (b *batch) mayHaveFailedToAdd(q *request) bool {
 	return transport.Classify(keyProduce, code) == transport.ClassRetriable
 }
 
-// reportFailedAdd tells the session that the coordinator could forget a partition: see txnsession/forgotten.go.
+// reportFailedAdd tells the session that the coordinator could forget a partition: see txnsession/end_forgotten.go.
 func (tx *transaction) reportFailedAdd() {
 	if txn, ok := tx.txn.(*txnsession.Txn); ok {
 		door.Of(txn).AddFailed()

@@ -8,7 +8,7 @@ import (
 
 // A transaction is wide if its new partitions have more than one leader. Adding them one leader at a time would
 // cost two round trips and two replicated writes for each. So the session registers them in one request, and all
-// leaders are written to concurrently. txnsession/register.go says which partitions it leaves out.
+// leaders are written to concurrently. txnsession/work_register.go says which partitions it leaves out.
 //
 // Nothing waits to see whether a transaction becomes wide. Partitions that get their first record during a step
 // share the next one.

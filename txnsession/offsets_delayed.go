@@ -17,7 +17,7 @@ import (
 //  2. The delayed copy arrives. The offsets are pending again, so no member can start on their partitions.
 //  3. The ID's next transaction with that group commits them, even if the group has advanced meanwhile.
 //
-// So Commit then opens an empty transaction with that group, and aborts it with a new epoch, as fencingabort.go does. The
+// So Commit then opens an empty transaction with that group, and aborts it with a new epoch, as end_fencing.go does. The
 // marker discards a copy that has arrived, and its epoch rejects a later one. Failing the transaction in step 1 would
 // be simpler, but would turn a broker's restart into an error for the application.
 

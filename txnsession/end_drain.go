@@ -10,7 +10,7 @@ import (
 )
 
 // This file has the participants flush or discard their work before a transaction is committed, prepared or aborted.
-// commit.go has the overview.
+// end.go has the overview.
 
 // drain describes what must happen before EndTxn may be sent, along with a snapshot of
 // the transaction.

@@ -13,7 +13,7 @@ import (
 	"github.com/ktxn/ktxn/internal/txn/owner"
 )
 
-// This file applies the conclusion of decide to the session and its transaction. commit.go has the overview.
+// This file applies the conclusion of decide to the session and its transaction. end.go has the overview.
 
 var errElsewhere = errors.New("another process has committed the transaction")
 

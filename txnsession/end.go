@@ -10,16 +10,11 @@ import (
 	"github.com/ktxn/ktxn/internal/statemachine"
 )
 
-// Commit and Abort take the same path, through five files:
-//
-//	commit.go   admits the call, and runs the steps below
-//	drain.go    closes the gate, and has the participants flush or discard their work
-//	endtxn.go   sends EndTxn, and reads the response
-//	decide.go   draws a conclusion from the response, without I/O
-//	finish.go   applies that conclusion to the session
+// Commit and Abort take the same four steps: they drain the participants, send EndTxn, decide what the response means,
+// and finish by applying that conclusion to the session. The map in session.go names the file of each step.
 //
 // If the epoch may be another transaction's by now, resume_check.go first queries the coordinator.
-// If the coordinator may have forgotten a partition, forgotten.go adds it again before each EndTxn.
+// If the coordinator may have forgotten a partition, end_forgotten.go adds it again before each EndTxn.
 
 // HookTxnEnd is called when the outcome of a transaction is decided, or can no longer be
 // determined. Register it like [HookStateChange]. It must be fast.

@@ -47,7 +47,7 @@ type repeatedAdds struct {
 // addsToRepeat returns the adds that must precede an EndTxn of t, or nil if there are none.
 //
 // They include only partitions and groups that have accepted a write. In any other, the marker of t could replace a lost
-// one, or wait for a dead leader: see register.go.
+// one, or wait for a dead leader: see work_register.go.
 func (t *transaction) addsToRepeat() *repeatedAdds {
 	s := t.s
 	s.mu.Lock()

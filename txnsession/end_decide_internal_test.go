@@ -121,7 +121,7 @@ func outcomesPage() string {
 		"replay its response for the previous transaction, so the session looks up the outcome in that case too.\n\n",
 		"\"Owner\" is the current owner of the transactional ID: *us*, *another* session, *nobody* (the coordinator has forgotten the ID), *unclear* (the session checks again), ",
 		"or *unknowable* (the broker does not distinguish a timeout from a takeover, as before Kafka 3.0). ",
-		"An empty cell matches any value.\n\nThis page is generated from the function `decide` in txnsession/decide.go.\n\n",
+		"An empty cell matches any value.\n\nThis page is generated from the function `decide` in txnsession/end_decide.go.\n\n",
 	} {
 		b.WriteString(line)
 	}
