@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"go/token"
+	"path"
 	"reflect"
 	"regexp"
 	"runtime"
@@ -15,7 +16,7 @@ import (
 )
 
 // OptionName returns the name of the function that created an option, such as "kgo.ProducerLinger". For an option
-// that kgo has not created, it uses the OptionName method if there is one, and otherwise the type name.
+// of another shape, it uses the OptionName method if there is one, and otherwise the type name.
 //
 // The result is only for messages. To decide something, read the option's value, or else use [Identify] or [MayContain].
 func OptionName(o any) string {
@@ -109,16 +110,21 @@ func samples() map[string]kgo.Opt {
 
 var kgoPath = reflect.TypeFor[kgo.Opt]().PkgPath()
 
-// creatorOf returns the name of kgo's function that created an option, or "" if that is unknown. An option is a struct
-// that holds a function literal, which Go names after its enclosing function.
+// creatorOf returns the name of the function that created an option, or "" if that is unknown. An option of kgo or
+// shareconsumer is a struct that holds a function literal, which Go names after its enclosing function.
 func creatorOf(o any) string {
 	v := reflect.ValueOf(o)
-	if v.Kind() != reflect.Struct || v.Type().PkgPath() != kgoPath {
+	if v.Kind() != reflect.Struct {
+		return ""
+	}
+	pkg := v.Type().PkgPath()
+	mayBeWrapper := pkg != kgoPath && v.NumField() > 1 // its function would not name the option that it embeds
+	if mayBeWrapper {
 		return ""
 	}
 	for i := range v.NumField() {
 		if name := funcName(v.Field(i)); name != "" {
-			return "kgo." + name
+			return path.Base(pkg) + "." + name
 		}
 	}
 	return ""
