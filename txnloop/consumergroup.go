@@ -16,7 +16,6 @@ import (
 
 	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/kafka/query"
-	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
@@ -147,7 +146,7 @@ func (g *consumerGroup) readOptions(opts []kgo.Opt) error {
 	if err != nil {
 		return err
 	}
-	g.cfg.Values = values
+	g.cfg.Values = values //nolint:fatcontext // it is set once
 	inGroup := []kgo.Opt{kgo.ConsumerGroup(g.l.group), kgo.DisableAutoCommit()}
 	return kgocompat.Inspect(slices.Concat(g.l.tc.Settings(), inGroup, opts), g.readValues)
 }
@@ -188,22 +187,10 @@ func (g *consumerGroup) checkBroker(ctx context.Context) ([]kgo.Opt, error) {
 	if v, ok := versions.LookupMaxKeyVersion(int16(kmsg.TxnOffsetCommit)); ok && v < withGeneration {
 		return nil, fmt.Errorf("a consumer group is exactly once from Kafka 2.5 on (KIP-447): %w", kerr.UnsupportedVersion)
 	}
-	if !hasFairFetchSessions(versions) {
+	if transport.FetchSessionsStarvePartitions(versions) {
 		return []kgo.Opt{kgo.DisableFetchSessions()}, nil
 	}
 	return nil, nil
-}
-
-// hasFairFetchSessions reports whether a broker has one of two APIs that came with Kafka 3.0. One is enough, because a
-// proxy or another implementation may lack the other.
-//
-// An older broker moves a partition to the end of a fetch session even if the response only had room for its new high
-// watermark (KAFKA-12330). While all partitions get input, their order never changes, and the member's small responses
-// serve only the first few. Without a session, kgo rotates the partitions itself. Newer brokers keep their sessions,
-// which spare an idle member most of its traffic.
-func hasFairFetchSessions(versions *kversion.Versions) bool {
-	listOffsets, _ := versions.LookupMaxKeyVersion(int16(kmsg.ListOffsets))
-	return listOffsets >= request.MaxTimestampVersion || versions.HasKey(int16(kmsg.DescribeTransactions))
 }
 
 // run runs one member.
