@@ -171,7 +171,7 @@
 //	txnsession/end_finish.go          expectMarkersLocked, confirmation
 //	txnsession/pool_idle.go           Repairing
 //	txnsession/inside.go              LedgerEnv, PredecessorWrote, AnnounceWrite, DroppedWrite, SuspectsMarker
-//	outbox                      PredecessorWrote
+//	outbox                            PredecessorWrote
 //	internal/txn/writer               AnnounceWrite, DroppedWrite, SuspectsMarker
 //	shareconsumer                     adoptOrphans
 //	txnloop/internal/group            adoptOrphans

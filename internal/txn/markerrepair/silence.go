@@ -122,6 +122,8 @@ func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnSta
 //
 // A longer checkLimit would only help pools up to some size, and would delay every ID if a broker does ignore the
 // request. transport.Client.DescribeBatched would not help new IDs, since it yields no errors.
+//
+// A call may first wait for the previous request, so step 3 remains possible if one takes more than half of checkLimit.
 func (l *ledger) describeShared(ctx context.Context) (txnState, error) {
 	call := query.DescribeTransactionCall(transport.TxnCoordinator(l.id), l.id)
 	call.SharedAs = "transactions"
