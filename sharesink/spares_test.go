@@ -140,7 +140,7 @@ func TestSinkNamesRecordErrorsIfTheWindowHasOnlyBadRecords(t *testing.T) {
 		s.start(db.insert)
 		s.requireAfter(10*time.Minute, 0, 0)
 		require.NoError(s, s.worker.stop())
-		require.Positive(s, s.log.Count("RecordErrors"))
+		require.Contains(s, strings.Join(s.log.Messages(), "\n"), "RecordErrors")
 		require.Empty(s, db.stored, "a record from beyond the window would later fail on its primary key")
 	})
 }

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"math"
-	"reflect"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/txn/owner"
 )
 
@@ -86,7 +86,7 @@ func checkEnlistable(p Participant, phase Phase) error {
 	switch {
 	case p == nil:
 		return errors.New("the participant is nil")
-	case !reflect.ValueOf(p).Comparable():
+	case !kgocompat.IsComparable(p):
 		return fmt.Errorf("participants are compared with ==, which %T does not allow: pass a pointer", p)
 	case phase >= numPhases:
 		return fmt.Errorf("unknown phase %d: it must be PhaseWork, PhaseSend or PhaseVerify", phase)

@@ -36,6 +36,8 @@
 //   - kgo chooses a request's connection by its key and its Timeout method, and dials with its context. Otherwise
 //     requests wait behind slow ones, or open connections that a lane pool has not allowed:
 //     TestTrackedKeepsItsConnection, TestADialGuardDecidesOnEachDial.
+//   - A canceled request closes its connection only if transport's cancelClosesConnection says so. Otherwise one
+//     caller's cancellation breaks the requests of others, which are then retried: TestDoIsCanceledAfterTheWrite.
 //   - kgo drops a partition's position before it joins a generation in which another member can own the partition.
 //     Otherwise txnsession.PolledBy accepts a stale poll: TestPolledAcrossRebalances.
 //
@@ -44,7 +46,8 @@
 //   - "exceeds BrokerMaxReadBytes" and "exceeds BrokerMaxWriteBytes" tell a fetch that can never succeed from one
 //     that kgo is retrying: TestOversizedMessagesAreNoPollNotices.
 //   - "addr" and "hook" select the hints in netclient.New's errors: TestNewRejectsSeeds, TestNewRejects.
-//   - "unable to open connection to broker" marks the warnings that are limited: TestUnreachableBrokersAreLoggedRarely.
+//   - "unable to open connection to broker" marks the warnings that are limited, and their first key is "addr":
+//     TestUnreachableBrokersAreLoggedRarely.
 //
 // # Other reflection
 //

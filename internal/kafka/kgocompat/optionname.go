@@ -122,8 +122,8 @@ func creatorOf(o any) string {
 	if mayBeWrapper {
 		return ""
 	}
-	for i := range v.NumField() {
-		if name := funcName(v.Field(i)); name != "" {
+	for _, field := range v.Fields() {
+		if name := funcName(field); name != "" {
 			return path.Base(pkg) + "." + name
 		}
 	}

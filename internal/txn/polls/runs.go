@@ -6,6 +6,8 @@ import (
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 )
 
 // kgo stores a new generation as soon as it joins. A cooperative member keeps its
@@ -109,7 +111,7 @@ func (tr *RunTracker) Add(p Poll, at Positions, balancing Balancing) *Runs {
 
 // Unverified returns those partitions of offsets whose runs have yet to be verified. It fails with [ErrRestarted] if
 // one has restarted. p may be nil.
-func (p *Runs) Unverified(offsets Offsets) ([]partition, error) {
+func (p *Runs) Unverified(offsets Offsets) ([]coordinator.Partition, error) {
 	if p == nil {
 		return nil, nil
 	}

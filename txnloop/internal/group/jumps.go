@@ -10,7 +10,7 @@ import (
 )
 
 // checkPosition compares where a partition's polled records begin with where they should. If that leaves
-// a rewind pending, the caller must drop the records. s.mu is held.
+// a rewind pending, the caller must drop the records. ms.mu is held.
 //
 // It also notes that kgo has returned records of the assignment. From then on, kgo itself continues at the log's
 // start if retention deletes the position, so the loop has no reset to override: see logstart.go.
