@@ -15,6 +15,9 @@ func AnnounceHeartbeats(nw *faultnet.Net) {
 		Key: int16(kmsg.ApiVersions), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Rewrite,
 		Edit: func(_ kmsg.Request, r kmsg.Response) {
 			v := r.(*kmsg.ApiVersionsResponse)
+			if v.ErrorCode != 0 {
+				return // an older broker rejects kgo's first version; with a second key, kgo would take that for the whole list
+			}
 			key := kmsg.NewApiVersionsResponseApiKey()
 			key.ApiKey = wire.TxnHeartbeatKey
 			v.ApiKeys = append(v.ApiKeys, key)
