@@ -1,7 +1,6 @@
 package producer
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -41,16 +40,10 @@ type settings struct {
 // Sentinel defaults that no option can produce, to detect whether it was set.
 var (
 	unsetPartitioner = writer.DefaultPartitioner()
-	unsetCompressor  = noCompressor{}
+	unsetCompressor  = kgocompat.NoCompressor{}
 )
 
 const unsetTimeout = 40*time.Second + time.Nanosecond
-
-type noCompressor struct{}
-
-func (noCompressor) Compress(_ *bytes.Buffer, src []byte, _ ...kgo.CompressFlag) ([]byte, kgo.CompressionCodecType) {
-	return src, kgo.CodecNone
-}
 
 // readOptions returns the values of options, or an error for those that a session's
 // producer cannot support.

@@ -27,6 +27,8 @@
 //     goroutines, or shows its client to the user's hooks: TestPeekLeavesNoTraceOfItsClient.
 //   - By then, kgo has set its default dialer and start offset, but no default OnPartitions callbacks. Otherwise a
 //     loop takes kgo's callbacks for the user's: TestInspectSeesDefaultsButNoDefaultCallbacks.
+//   - Given a compressor, NewClient does not write to an option's arguments. Otherwise loops that share an option
+//     have a data race: TestInspectDoesNotWriteToTheCodecs.
 //   - kgo has no client-level option that transport.Settings does not know. The lanes would lack such an option:
 //     TestSettingsKnowEveryOption.
 //   - An Offset's methods keep and clear its flags as [FieldsOf] and [IsNoReset] expect: TestOffsetsAreRead.

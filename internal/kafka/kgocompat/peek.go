@@ -1,6 +1,7 @@
 package kgocompat
 
 import (
+	"bytes"
 	"context"
 	"runtime"
 	"slices"
@@ -14,8 +15,9 @@ func Peek[T any](opts []kgo.Opt, option any) (v T, err error) {
 	return v, err
 }
 
-// Inspect calls read with a reader of the values in opts, except that of kgo.WithContext. The hooks, logger and SASL
-// mechanisms in opts never see a client. Inspect fails if kgo rejects opts, or if a read fails.
+// Inspect calls read with a reader of the values in opts, except those of kgo.WithContext and kgo.WithCompressor. The
+// hooks, logger and SASL mechanisms in opts never see a client, and concurrent calls may share opts. Inspect fails if
+// kgo rejects opts, or if a read fails.
 //
 // Only a client can read an option. kgo calls OnNewClient on the hooks in order, before it starts any
 // goroutine, so the first hook reads the values and ends the goroutine that is creating the client.
@@ -25,12 +27,15 @@ func Inspect(opts []kgo.Opt, read func(*Reader)) (err error) {
 		read(r)
 		err = r.Err()
 	}))
-	detached := kgo.WithContext(context.Background()) // the client is never closed, so it would stay a child of the user's context
+	overrides := []kgo.Opt{
+		kgo.WithContext(context.Background()), // the client is never closed, so it would stay a child of the user's context
+		kgo.WithCompressor(NoCompressor{}),
+	}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		var cl *kgo.Client
-		cl, err = kgo.NewClient(slices.Concat([]kgo.Opt{first}, opts, []kgo.Opt{detached})...)
+		cl, err = kgo.NewClient(slices.Concat([]kgo.Opt{first}, opts, overrides)...)
 		if err == nil {
 			cl.Close()
 			err = unsupportedf("kgo.NewClient does not call OnNewClient")
@@ -46,6 +51,15 @@ type peeker func(*kgo.Client)
 func (read peeker) OnNewClient(cl *kgo.Client) {
 	read(cl)
 	runtime.Goexit()
+}
+
+// NoCompressor is the compressor for a client that only reads options. Without a compressor, kgo.NewClient writes to
+// the codecs of kgo.ProducerBatchCompression, which other goroutines may be reading through the same option.
+type NoCompressor struct{}
+
+// Compress returns src.
+func (NoCompressor) Compress(_ *bytes.Buffer, src []byte, _ ...kgo.CompressFlag) ([]byte, kgo.CompressionCodecType) {
+	return src, kgo.CodecNone
 }
 
 // PeekHooks returns the hooks in opts. It fails as [Inspect] does.

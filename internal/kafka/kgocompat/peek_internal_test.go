@@ -1,6 +1,7 @@
 package kgocompat
 
 import (
+	"slices"
 	"testing"
 	"testing/synctest"
 
@@ -29,4 +30,14 @@ func TestPeekLeavesNoTraceOfItsClient(t *testing.T) {
 		synctest.Wait()
 		require.Zero(t, user.calls)
 	})
+}
+
+// kgo removes a repeated codec in place, which shows its write without the race detector.
+func TestInspectDoesNotWriteToTheCodecs(t *testing.T) {
+	want := []kgo.CompressionCodec{kgo.ZstdCompression(), kgo.ZstdCompression(), kgo.Lz4Compression()}
+	given := slices.Clone(want)
+	got, err := Peek[[]kgo.CompressionCodec]([]kgo.Opt{kgo.ProducerBatchCompression(given...)}, kgo.ProducerBatchCompression)
+	require.NoError(t, err)
+	require.Equal(t, want, given)
+	require.Equal(t, want, got)
 }
