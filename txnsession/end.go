@@ -131,12 +131,7 @@ func (s *Session) endAndUnlock(ctx context.Context, op string, commit bool) erro
 	if err != nil {
 		return err
 	}
-	ctx = s.callContext(ctx)
-	err = s.endWithSlot(ctx, op, t, commit, d)
-	if err == nil && commit {
-		s.fenceDelayedOffsets(ctx, t)
-	}
-	return err
+	return s.endWithSlot(s.callContext(ctx), op, t, commit, d)
 }
 
 // endedMeanwhileLocked reports whether the call that held the slot left nothing to do,
@@ -220,8 +215,19 @@ func (s *Session) endWithSlot(ctx context.Context, op string, t *transaction, co
 		}
 		return s.endWithoutWork(op, t, commit)
 	}
+	if err := s.endAtCoordinator(ctx, op, t, commit, d.participants); err != nil {
+		return err
+	}
+	if commit && d.hasOffsetDoubts {
+		s.fenceDelayedOffsets(ctx, t)
+	}
+	return nil
+}
+
+// endAtCoordinator sends EndTxn until decide reaches a conclusion.
+func (s *Session) endAtCoordinator(ctx context.Context, op string, t *transaction, commit bool, participants []*Txn) error {
 	for attempt := 1; ; attempt++ {
-		r, err := s.tryEnd(ctx, op, t, commit, d.participants)
+		r, err := s.tryEnd(ctx, op, t, commit, participants)
 		if err != nil {
 			return err
 		}

@@ -15,10 +15,11 @@ import (
 // drain describes what must happen before EndTxn may be sent, along with a snapshot of
 // the transaction.
 type drain struct {
-	how          drainKind
-	idle         <-chan struct{} // closed once no call is adding work; nil if none is
-	participants []*Txn
-	hasWork      bool // the transaction may be registered with the coordinator; otherwise no EndTxn is needed
+	how             drainKind
+	idle            <-chan struct{} // closed once no call is adding work; nil if none is
+	participants    []*Txn
+	hasWork         bool // the transaction may be registered with the coordinator; otherwise no EndTxn is needed
+	hasOffsetDoubts bool // a SendOffsets was interrupted or got no response
 }
 
 // drainKind says what the participants must do before EndTxn.
@@ -55,7 +56,7 @@ func (s *Session) beginEndLocked(op string, commit bool) (drain, error) {
 
 // drainLocked returns a drain with a snapshot of t. s.mu is held.
 func (t *transaction) drainLocked(how drainKind) drain {
-	return drain{how: how, idle: t.idleLocked(), participants: t.participants, hasWork: t.hasWork}
+	return drain{how: how, idle: t.idleLocked(), participants: t.participants, hasWork: t.hasWork, hasOffsetDoubts: t.doubts != nil}
 }
 
 // flush flushes every participant. Afterward no work can be added, and the transaction

@@ -44,14 +44,12 @@ type repeatedAdds struct {
 	isForgotten bool             // a coordinator has shown that it lacks all of t
 }
 
-// addsToRepeat returns the adds that must precede an EndTxn of t, or nil if there are none.
+// addsToRepeatLocked returns the adds that must precede an EndTxn of t, or nil if there are none. s.mu is held.
 //
 // They include only partitions and groups that have accepted a write. In any other, the marker of t could replace a lost
 // one, or wait for a dead leader: see work_register.go.
-func (t *transaction) addsToRepeat() *repeatedAdds {
+func (t *transaction) addsToRepeatLocked() *repeatedAdds {
 	s := t.s
-	s.mu.Lock()
-	defer s.mu.Unlock()
 	rejectsLateAdds := t.tv2() && !t.isPrepared()
 	if !t.hasFailedAdd || !rejectsLateAdds {
 		return nil

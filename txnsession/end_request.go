@@ -45,12 +45,6 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 	} else {
 		call.MaxVersion = 4
 	}
-	if adds := t.addsToRepeat(); adds != nil {
-		call.Route = adds.beforeAbort
-		if commit {
-			call.Route = adds.beforeCommit
-		}
-	}
 	if !t.tv2() || t.isAnyClient() {
 		// The transaction may have ended meanwhile and be followed by another of the
 		// same identity.
@@ -62,9 +56,14 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 			return stopped.found == nil
 		}
 	}
-	if commit {
-		if err := s.queueCommit(op, t); err != nil {
-			return transport.Result{}, nil, err
+	adds, err := s.queueEnd(op, t, commit)
+	if err != nil {
+		return transport.Result{}, nil, err
+	}
+	if adds != nil {
+		call.Route = adds.beforeAbort
+		if commit {
+			call.Route = adds.beforeCommit
 		}
 	}
 	res := s.lane.Do(ctx, call)
@@ -81,12 +80,22 @@ func (s *Session) sendEnd(ctx context.Context, op string, t *transaction, commit
 	return res, stopped.found, nil
 }
 
-// queueCommit records that the lane may write t's commit at any moment from now on. Once
-// the session is closed no commit may be sent, because Close may have reported t as
-// aborted.
-func (s *Session) queueCommit(op string, t *transaction) error {
+// queueEnd is the last step before the lane gets an EndTxn of t. It returns the adds that must precede that request, or nil.
+func (s *Session) queueEnd(op string, t *transaction, commit bool) (*repeatedAdds, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if commit {
+		if err := s.queueCommitLocked(op, t); err != nil {
+			return nil, err
+		}
+	}
+	return t.addsToRepeatLocked(), nil
+}
+
+// queueCommitLocked records that the lane may write t's commit at any moment from now on. Once
+// the session is closed no commit may be sent, because Close may have reported t as
+// aborted. s.mu is held.
+func (s *Session) queueCommitLocked(op string, t *transaction) error {
 	if s.state == StateClosed {
 		return s.stateErrorLocked(op)
 	}
