@@ -27,6 +27,7 @@ func TestConstructorsWithAChangedFranzGo(t *testing.T) {
 	program := buildWith(t, franz)
 
 	clients := []string{"netclient.New", "netclient.FromClient"}
+	writers := []string{"producer", "publisher", "relay", "exactly-once sink", "loop", "loop with options"}
 	for change, want := range map[string][]string{
 		"only the field":          nil,
 		"names":                   {"loop with options", "loop with a forbidden option", "view with a forbidden option"},
@@ -41,6 +42,7 @@ func TestConstructorsWithAChangedFranzGo(t *testing.T) {
 		"retype DialTLSConfig":    nil, // the library copies TLS with the dialer
 		"retype OnPartitionsLost": {"loop", "loop with options"},
 		"retype FetchMaxBytes":    {"loop", "loop with options"},
+		"retype ProducerLinger":   writers,
 		"retype AutoCommitMarks":  nil,
 	} {
 		t.Run(change, func(t *testing.T) { require.ElementsMatch(t, want, rejectedSteps(t, program, change)) })

@@ -7,6 +7,7 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
+	"database/sql"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -20,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -45,7 +47,7 @@ func main() {
 	server.Close()
 	roots := x509.NewCertPool()
 	roots.AddCert(server.Certificate())
-	cluster, err := txntest.Start(txntest.NumBrokers(1), txntest.SeedTopics(1, "in", "produced", "published"),
+	cluster, err := txntest.Start(txntest.NumBrokers(1), txntest.SeedTopics(1, "in", "produced", "published", "copied"),
 		txntest.TLS(&tls.Config{Certificates: server.TLS.Certificates}), txntest.Superuser("PLAIN", "user", "password"))
 	must(err)
 	cl, err := kgo.NewClient(append(cluster.Opts(), kgo.DefaultProduceTopic("in"))...)
@@ -69,6 +71,7 @@ func (w *world) runSteps() {
 	w.note("loop", w.consume("plain", 0))
 	w.note("loop with options", w.consumeWithOptions())
 	w.note("view", w.view())
+	w.note("exactly-once sink", w.sink())
 
 	_, err := producer.NewTransactional(w.nc, "id", kgo.DisableIdempotentWrite())
 	w.note("producer with a forbidden option", unlessRejected(err, "needs idempotent writes"))
@@ -77,6 +80,10 @@ func (w *world) runSteps() {
 	w.note("loop with a forbidden option", unlessRejected(err, "leave out kgo.RebalanceTimeout"))
 	_, err = state.NewView(w.nc, "in", state.Bytes(), kgo.FetchIsolationLevel(kgo.ReadUncommitted())) // kgo's default
 	w.note("view with a forbidden option", unlessRejected(err, "leave out kgo.FetchIsolationLevel"))
+
+	// Relay does no I/O, so it needs no database.
+	_, err = outbox.New(outbox.Postgres).Relay(new(sql.DB), w.nc, "relay")
+	w.note("relay", err)
 
 	// These take no options of kgo, so they are only created.
 	_, err = txnsession.NewCommitter(w.nc)
@@ -176,6 +183,43 @@ func (w *world) view() error {
 	expect("the view's value", string(value), "1")
 	return nil
 }
+
+// sink runs an exactly-once sink until its first Put. It also returns the error of Run, which creates the producers.
+func (w *world) sink() error {
+	ctx, stop := context.WithCancel(w.ctx)
+	defer stop()
+	must(shareconsumer.CreateClaimLog(ctx, w.nc, "ktxn-claims", nil))
+	must(shareconsumer.SetGroupConfig(ctx, w.nc, "once", map[string]string{"share.auto.offset.reset": "earliest"}))
+	cfg := sharesink.Config{Group: "once", Topics: []string{"in"}, Mode: sharesink.ExactlyOnce, TransactionalIDPrefix: "once"}
+	worker, err := sharesink.New(w.nc, cfg, func() sharesink.Task { return &copyOnce{stop: stop} })
+	if err != nil {
+		return err
+	}
+	if err := worker.Run(ctx); err != nil {
+		return err
+	}
+	w.expectOneRecord("copied")
+	return nil
+}
+
+// copyOnce is a task that copies one record, and then stops its worker.
+type copyOnce struct {
+	out  sharesink.TaskContext
+	stop context.CancelFunc
+}
+
+func (c *copyOnce) Start(_ context.Context, out sharesink.TaskContext) error {
+	c.out = out
+	return nil
+}
+
+func (c *copyOnce) Put(ctx context.Context, records []*shareconsumer.Record) error {
+	c.out.Produce(ctx, &kgo.Record{Topic: "copied", Value: records[0].Value}, nil)
+	c.stop()
+	return nil
+}
+
+func (*copyOnce) Stop(context.Context) error { return nil }
 
 // unlessRejected returns nil if err rejects a forbidden option with the usual text.
 func unlessRejected(err error, text string) error {
