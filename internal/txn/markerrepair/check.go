@@ -148,7 +148,7 @@ func (c *markerCheck) describeOnce(ctx context.Context) (err error) {
 
 // describe requests the coordinator's state. It returns the zero state for an ID that the coordinator has forgotten.
 func (c *markerCheck) describe(ctx context.Context) (txnState, error) {
-	st, err := coordinator.Describe(ctx, c.w.tc.Lookup(), c.id)
+	st, err := c.describeShared(ctx)
 	if errors.Is(err, kerr.TransactionalIDNotFound) {
 		err = nil
 	}

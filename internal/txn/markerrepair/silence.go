@@ -116,7 +116,8 @@ func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnSta
 // describeShared returns the ID's state. Concurrent calls for one coordinator share a request, which is sent after
 // they all began. That prevents this sequence:
 //
-//  1. A pool takes over 32 IDs, and sends a request for each on the lookup lane's one connection.
+//  1. A pool takes over 32 IDs, or checks their markers after an outage. It sends a request for each ID on the lookup
+//     lane's one connection.
 //  2. The broker needs 700 ms for each, so all but five exceed checkLimit. Their retries queue behind them.
 //  3. The broker responds on other connections, so it seems to ignore the checks, and the IDs continue without.
 //
@@ -124,6 +125,7 @@ func (l *ledger) describePatiently(ctx context.Context, silent *silence) (txnSta
 // request. transport.Client.DescribeBatched would not help new IDs, since it yields no errors.
 //
 // A call may first wait for the previous request, so step 3 remains possible if one takes more than half of checkLimit.
+// A check of markers reaches that limit sooner, because it must also cover the check's other requests.
 func (l *ledger) describeShared(ctx context.Context) (txnState, error) {
 	call := query.DescribeTransactionCall(transport.TxnCoordinator(l.id), l.id)
 	call.SharedAs = "transactions"

@@ -34,14 +34,13 @@ var usedIDs = []string{"p-17", "p-25"}
 
 func newTakeover(t *testing.T) *takeover {
 	t.Helper()
-	cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "t"))
-	k := &takeover{Kit: &testkit.Kit{T: t, Seeds: cluster.ListenAddrs(), Topic: "t", Dial: testkit.DialerOf(t, cluster.Opts())}}
-	k.NewNet()
+	cluster, kit := newOneBroker(t)
+	k := &takeover{Kit: kit}
 	for _, id := range usedIDs {
 		nc := k.Client()
 		predecessor := k.Session(nc, id)
 		require.NoError(t, predecessor.Initialize(k.Ctx()))
-		k.beginWith(predecessor, id)
+		require.NoError(t, beginWith(k.Ctx(), predecessor, id))
 		restore, err := cluster.TakeOffline("t", 0)
 		require.NoError(t, err)
 		require.NoError(t, predecessor.Commit(k.Ctx()))
@@ -55,17 +54,30 @@ func newTakeover(t *testing.T) *takeover {
 	return k
 }
 
-func (k *takeover) beginWith(s *txnsession.Session, value string) {
-	k.Helper()
-	out, err := producer.For(s)
-	require.NoError(k, err)
-	require.NoError(k, s.Begin(k.Ctx()))
-	require.NoError(k, out.ProduceSync(k.Ctx(), &kgo.Record{Topic: "t", Value: []byte(value)}).FirstErr())
+// newOneBroker starts a cluster whose only broker coordinates all IDs, and returns a kit that can inject faults.
+func newOneBroker(t *testing.T) (*txntest.Cluster, *testkit.Kit) {
+	t.Helper()
+	cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "t"))
+	kit := &testkit.Kit{T: t, Seeds: cluster.ListenAddrs(), Topic: "t", Dial: testkit.DialerOf(t, cluster.Opts())}
+	kit.NewNet()
+	return cluster, kit
 }
 
-// delay holds back each response to key for d, or forever if d is 0.
-func (k *takeover) delay(key kmsg.Key, d time.Duration) *faultnet.Injection {
-	return k.Net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Delay, Delay: d})
+// beginWith begins a transaction and writes one record in it.
+func beginWith(ctx context.Context, s *txnsession.Session, value string) error {
+	out, err := producer.For(s)
+	if err != nil {
+		return err
+	}
+	if err := s.Begin(ctx); err != nil {
+		return err
+	}
+	return out.ProduceSync(ctx, &kgo.Record{Topic: "t", Value: []byte(value)}).FirstErr()
+}
+
+// delayDescribes holds back each response to DescribeTransactions for d, or forever if d is 0.
+func delayDescribes(net *faultnet.Net, d time.Duration) *faultnet.Injection {
+	return net.Inject(faultnet.Fault{Key: int16(kmsg.DescribeTransactions), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Delay, Delay: d})
 }
 
 // requireRepairs aborts a transaction with each ID. That discards a predecessor's record unless Initialize has read
@@ -76,7 +88,7 @@ func (k *takeover) requireRepairs() {
 		s, err := k.pool.Acquire(k.Ctx())
 		require.NoError(k, err)
 		k.Cleanup(func() { k.pool.Release(s) })
-		k.beginWith(s, "aborted")
+		require.NoError(k, beginWith(k.Ctx(), s, "aborted"))
 		require.NoError(k, s.Abort(k.Ctx()))
 	}
 	require.Equal(k, usedIDs, testkit.Values(k.Committed()))
@@ -87,7 +99,7 @@ func (k *takeover) requireRepairs() {
 func TestPoolReadsEveryPredecessorFromASlowCoordinator(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newTakeover(t)
-		slow := k.delay(kmsg.DescribeTransactions, 700*time.Millisecond)
+		slow := delayDescribes(k.Net, 700*time.Millisecond)
 		require.NoError(t, k.pool.Initialize(k.Ctx()))
 		require.Positive(t, slow.Hits())
 		slow.Remove()
@@ -99,7 +111,7 @@ func TestPoolReadsEveryPredecessorFromASlowCoordinator(t *testing.T) {
 func TestPoolWaitsForACoordinatorThatGoesDownDuringTheLookup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newTakeover(t)
-		held := k.delay(kmsg.DescribeTransactions, 0)
+		held := delayDescribes(k.Net, 0)
 		time.AfterFunc(time.Second, k.Net.DownAll)
 		time.AfterFunc(30*time.Second, held.Remove)
 		time.AfterFunc(time.Minute, k.Net.UpAll)
@@ -112,7 +124,7 @@ func TestPoolWaitsForACoordinatorThatGoesDownDuringTheLookup(t *testing.T) {
 func TestPoolStopsWaitingForACoordinatorThatIgnoresTheLookup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		k := newTakeover(t)
-		k.delay(kmsg.DescribeTransactions, 0)
+		delayDescribes(k.Net, 0)
 		// Each ID waits for 16 s. One whose FindCoordinator is queued behind an ignored request starts that wait late.
 		require.NoError(t, k.pool.Initialize(k.Within(poolSize*16*time.Second)))
 		require.Len(t, k.log.Lines(uncheckedWarning), poolSize)
