@@ -156,6 +156,7 @@ func (k *kit) requireSuccess(calls ...<-chan result) (longest time.Duration) {
 // requireCommitted requires that the topic "t" has exactly these committed values, and no open transaction.
 func (k *kit) requireCommitted(values ...string) {
 	k.Helper()
+	synctest.Wait() // the pool aborts a failed attempt in the background, and consumers cannot read past it until then
 	require.ElementsMatch(k, values, testkit.Values(k.Committed()))
 }
 
