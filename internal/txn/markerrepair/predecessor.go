@@ -31,14 +31,17 @@ type predecessor struct {
 }
 
 // contradicts reports whether p, which may be nil, is another client's transaction that has followed txn with the
-// other outcome, in unknown partitions.
-func (p *predecessor) contradicts(txn ended) bool {
-	if p == nil || p.isOwn || len(p.listed) > 0 {
+// other outcome, and may have written to key without the ledger knowing.
+func (p *predecessor) contradicts(txn ended, key partition) bool {
+	if p == nil || p.isOwn || p.showsWritesTo(key) {
 		return false
 	}
 	isLater := p.ident.ID == txn.ident.ID && p.ident.Epoch > txn.ident.Epoch
 	return isLater && p.verdict != Unknown && p.verdict != txn.verdict
 }
+
+// showsWritesTo reports whether the coordinator's list shows if p has written to key. The list names no groups.
+func (p *predecessor) showsWritesTo(key partition) bool { return len(p.listed) > 0 && !key.IsGroup() }
 
 // inherit records what the coordinator says about the ID before a takeover erases it.
 func (l *ledger) inherit(st txnState, tv2 bool) {
