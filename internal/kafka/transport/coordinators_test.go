@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -44,28 +45,27 @@ func TestCoordinatorsAreLookedUpInBatches(t *testing.T) {
 }
 
 func TestCallsShareTheirLookups(t *testing.T) {
-	t.Parallel()
-	e := start(t)
-	// All others wait in the queue while the first lookup is in flight.
-	held := e.fault(findCoord, faultnet.DelayRequest)
-	var calls, begun sync.WaitGroup
-	lane := e.c.Lane()
-	for i, id := range names(2000) {
-		begun.Add(1)
-		calls.Go(func() {
-			begun.Done()
-			if r := lane.Do(within(t), initCall(id)); r.Err != nil {
-				t.Error(r.Err)
+	synctest.Test(t, func(t *testing.T) {
+		e := startInMemory(t)
+		// All others wait in the queue while the first lookup is in flight.
+		held := e.fault(findCoord, faultnet.DelayRequest)
+		var calls sync.WaitGroup
+		lane := e.c.Lane()
+		for i, id := range names(2000) {
+			calls.Go(func() {
+				if r := lane.Do(within(t), initCall(id)); r.Err != nil {
+					t.Error(r.Err)
+				}
+			})
+			if i == 0 {
+				require.NoError(t, held.WaitHits(within(t), 1))
 			}
-		})
-		if i == 0 {
-			require.NoError(t, held.WaitHits(within(t), 1))
 		}
-	}
-	begun.Wait()
-	held.Release()
-	calls.Wait()
-	require.LessOrEqual(t, e.nw.Requests(findCoord), 12, "a handful for 2,000 IDs")
+		synctest.Wait()
+		held.Release()
+		calls.Wait()
+		require.Equal(t, 3, e.nw.Requests(findCoord), "one for the first ID, and two for the others")
+	})
 }
 
 func TestCoordinatorsOfOldBrokers(t *testing.T) {

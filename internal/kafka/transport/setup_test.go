@@ -52,8 +52,21 @@ type tracker struct{ e *env }
 // func(*transport.Options).
 func start(t *testing.T, opts ...any) *env {
 	t.Helper()
+	return startOn(t, faultnet.New(faultnet.WithDataBodies()), opts...)
+}
+
+// startInMemory is start without sockets, for a synctest bubble.
+func startInMemory(t *testing.T) *env {
+	t.Helper()
+	var network kfake.VirtualNetwork
+	nw := faultnet.New(faultnet.WithDialer(network.DialContext))
+	return startOn(t, nw, kfake.Ports(9092, 9093, 9094), kfake.ListenFn(network.Listen))
+}
+
+func startOn(t *testing.T, nw *faultnet.Net, opts ...any) *env {
+	t.Helper()
 	cluster := []kfake.Opt{kfake.NumBrokers(3), kfake.SeedTopics(3, "t")}
-	e := &env{t: t}
+	e := &env{t: t, nw: nw}
 	for _, o := range opts {
 		if o, ok := o.(kfake.Opt); ok {
 			cluster = append(cluster, o)
@@ -63,7 +76,6 @@ func start(t *testing.T, opts ...any) *env {
 	e.cluster, err = kfake.NewCluster(cluster...)
 	require.NoError(t, err)
 	t.Cleanup(e.cluster.Close)
-	e.nw = faultnet.New(faultnet.WithDataBodies())
 	t.Cleanup(e.nw.Close)
 	e.c = e.client(opts...)
 	return e

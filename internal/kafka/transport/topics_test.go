@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -73,28 +74,28 @@ func TestMissingTopic(t *testing.T) {
 }
 
 func TestTopicsAreLoadedTogether(t *testing.T) {
-	e := start(t)
-	held := e.fault(metadata, faultnet.Delay)
-	var loading, begun sync.WaitGroup
-	load := func(name string) {
-		begun.Add(1)
-		loading.Go(func() {
-			begun.Done()
-			if _, err := e.c.Topic(within(t), name); err != nil {
-				t.Error(err)
-			}
-		})
-	}
-	load("t")
-	require.NoError(t, held.WaitHits(within(t), 1))
-	for range 50 {
+	synctest.Test(t, func(t *testing.T) {
+		e := startInMemory(t)
+		held := e.fault(metadata, faultnet.Delay)
+		var loading sync.WaitGroup
+		load := func(name string) {
+			loading.Go(func() {
+				if _, err := e.c.Topic(within(t), name); err != nil {
+					t.Error(err)
+				}
+			})
+		}
 		load("t")
-		load("u")
-	}
-	begun.Wait()
-	held.Release()
-	loading.Wait()
-	require.LessOrEqual(t, e.nw.Requests(metadata), 4)
+		require.NoError(t, held.WaitHits(within(t), 1))
+		for range 50 {
+			load("t")
+			load("u")
+		}
+		synctest.Wait()
+		held.Release()
+		loading.Wait()
+		require.LessOrEqual(t, e.nw.Requests(metadata), 4)
+	})
 }
 
 func TestRefreshTopics(t *testing.T) {
