@@ -25,6 +25,9 @@ type predecessor struct {
 	at time.Time
 	// isOwn is set if the epoch shows that the ID has had no owner since a session of this netclient.
 	isOwn bool
+	// wasInProgress is set if the transaction was open or ending. listed can be empty even then, because
+	// the coordinator omits the topics that the client may not describe, usually including __consumer_offsets.
+	wasInProgress bool
 
 	// dropped holds the topics for visitDropped. The ledger's mu guards it.
 	dropped []string
@@ -62,6 +65,7 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 	p := &predecessor{
 		ended: ended{ident: now, verdict: verdictOf(st), tv2: tv2, start: max(st.StartTimestamp, 0)},
 		now:   now, at: time.Now(), isOwn: hasOwnEpoch || hasOwnTxnEnded,
+		wasInProgress: st.IsOngoing() || st.IsEnding(),
 	}
 	if tv2 && p.verdict != Unknown {
 		p.ident.Epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction
