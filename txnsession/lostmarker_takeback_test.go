@@ -86,3 +86,31 @@ func TestOwnCommitIsRepeatedInAGroupThatALaterOwnerHasNotWrittenTo(t *testing.T)
 		o.requireSettled(10, "first")
 	})
 }
+
+func TestOwnCommitIsRepeatedInAPartitionThatALaterOwnerHasNotWrittenTo(t *testing.T) {
+	writes := map[string]outageWrite{
+		"another partition": func(o *outage, p *producer.Producer) error { return o.produce(p, 1, "aborted") },
+		"only offsets":      func(o *outage, p *producer.Producer) error { return o.sendOffset(p, "g", 30) },
+	}
+	forEachWrite(t, writes, func(o *outage, write outageWrite) {
+		o.longTransaction("out") // so that the last stable offset says nothing
+		nc := o.process()
+		p := o.producerOf(nc, "g/id")
+		o.begin(p, "first", 10)
+		restore := o.takeTopicOffline("out")
+		o.commit(p)
+		restore()
+		other := o.producer()
+		require.NoError(o, other.Begin(o.ctx()))
+		require.NoError(o, write(o, other))
+		kill(other)
+
+		p = o.producerOf(nc, "g/id")
+		o.disconnect()
+		o.pass(time.Minute)
+		o.begin(p, "second", 20)
+		o.abort(p)
+		o.cluster.Advance(time.Hour)
+		require.Equal(o, []string{"first"}, o.visible())
+	})
+}

@@ -25,9 +25,9 @@ type predecessor struct {
 	at time.Time
 	// isOwn is set if the epoch shows that the ID has had no owner since a session of this netclient.
 	isOwn bool
-	// wasInProgress is set if the transaction was open or ending. listed can be empty even then, because
-	// the coordinator omits the topics that the client may not describe, usually including __consumer_offsets.
-	wasInProgress bool
+	// wasOngoing is set if the transaction was open. listed can be empty even then, because the
+	// coordinator omits the topics that the client may not describe, usually including __consumer_offsets.
+	wasOngoing bool
 
 	// dropped holds the topics for visitDropped. The ledger's mu guards it.
 	dropped []string
@@ -40,11 +40,24 @@ func (p *predecessor) contradicts(txn ended, key partition) bool {
 		return false
 	}
 	isLater := p.ident.ID == txn.ident.ID && p.ident.Epoch > txn.ident.Epoch
-	return isLater && p.verdict != Unknown && p.verdict != txn.verdict
+	verdict := p.likelyVerdict()
+	return isLater && verdict != Unknown && verdict != txn.verdict
+}
+
+// likelyVerdict returns p's verdict, and assumes that the takeover has aborted an open transaction whose end
+// the ledger has not seen. That is reason enough to withhold a marker, but not to write one.
+func (p *predecessor) likelyVerdict() Verdict {
+	if p.verdict == Unknown && p.wasOngoing {
+		return Aborted
+	}
+	return p.verdict
 }
 
 // showsWritesTo reports whether the coordinator's list shows if p has written to key. The list names no groups.
-func (p *predecessor) showsWritesTo(key partition) bool { return len(p.listed) > 0 && !key.IsGroup() }
+func (p *predecessor) showsWritesTo(key partition) bool {
+	hasList := p.wasOngoing || len(p.listed) > 0
+	return hasList && !key.IsGroup()
+}
 
 // inherit records what the coordinator says about the ID before a takeover erases it.
 func (l *ledger) inherit(st txnState, tv2 bool) {
@@ -64,8 +77,7 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 	hasOwnTxnEnded := hasOnlyEnded && l.mayTimeOut
 	p := &predecessor{
 		ended: ended{ident: now, verdict: verdictOf(st), tv2: tv2, start: max(st.StartTimestamp, 0)},
-		now:   now, at: time.Now(), isOwn: hasOwnEpoch || hasOwnTxnEnded,
-		wasInProgress: st.IsOngoing() || st.IsEnding(),
+		now:   now, at: time.Now(), isOwn: hasOwnEpoch || hasOwnTxnEnded, wasOngoing: st.IsOngoing(),
 	}
 	if tv2 && p.verdict != Unknown {
 		p.ident.Epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction

@@ -134,7 +134,7 @@ func (h *Handle) BeforeInitRetry(ctx context.Context, _ transport.Result) bool {
 		return true
 	}
 	l.mu.Lock()
-	wasOpen := l.previous != nil && l.previous.verdict == Unknown && l.previous.wasInProgress
+	wasOpen := l.previous != nil && l.previous.verdict == Unknown && len(l.previous.listed) > 0
 	l.mu.Unlock()
 	if wasOpen {
 		if st, found := l.describePatiently(ctx, new(silence)); found {
