@@ -7,8 +7,11 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/txnsession"
 )
 
 // In these tests, a netclient takes its ID back from another process that has an open transaction. The coordinator
@@ -113,4 +116,38 @@ func TestOwnCommitIsRepeatedInAPartitionThatALaterOwnerHasNotWrittenTo(t *testin
 		o.cluster.Advance(time.Hour)
 		require.Equal(o, []string{"first"}, o.visible())
 	})
+}
+
+func TestOwnCommitIsRepeatedIfTheGroupLacksOnlySomeOfItsOffsets(t *testing.T) {
+	eachOutage(t, func(o *outage) {
+		o.seedOffsetsTopic()
+		admin := kadm.NewClient(o.admin)
+		_, err := admin.CreatePartitions(o.ctx(), 1, "in")
+		require.NoError(o, err)
+		nc := o.process()
+		p := o.producerOf(nc, "g/id")
+		second := map[string]map[int32]kgo.EpochOffset{"in": {1: {Epoch: -1, Offset: 3}}}
+		o.begin(p, "first", 10)
+		require.NoError(o, p.SendOffsets(o.ctx(), second, txnsession.Unfenced("g")))
+		restore := o.cluster.TakeGroupOffline("g")
+		o.commit(p)
+		restore()
+		overtaker := o.producerOf(o.process(), "g/overtaker")
+		require.NoError(o, overtaker.Begin(o.ctx()))
+		require.NoError(o, o.sendOffset(overtaker, "g", 15))
+		o.commit(overtaker)
+		other := o.producer()
+		require.NoError(o, other.Begin(o.ctx()))
+		require.NoError(o, o.produce(other, 1, "aborted"))
+		kill(other)
+
+		p = o.producerOf(nc, "g/id")
+		o.disconnect()
+		o.pass(time.Minute)
+		require.NoError(o, p.Begin(o.ctx()))
+		o.requireSettled(15, "first")
+		committed, err := admin.FetchOffsets(o.ctx(), "g")
+		require.NoError(o, err)
+		require.EqualValues(o, 3, committed["in"][1].At)
+	}, documented)
 }

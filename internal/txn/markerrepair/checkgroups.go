@@ -106,6 +106,8 @@ func (c *markerCheck) checkGroup(ctx context.Context, key partition, e expected)
 			e.found.offsets = offsetsApplied
 		case e.offsets.exceedsAny(committed) && !committed.exceedsAny(e.offsets):
 			e.found.offsets = offsetsBehind
+		case e.offsets.exceedsAny(committed):
+			e.found.offsets = offsetsMixed
 		}
 		if e.found.offsets == offsetsApplied && slices.ContainsFunc(e.later, expected.mayHaveWritten) {
 			// The group has e's offsets, so what is pending belongs to a later transaction.

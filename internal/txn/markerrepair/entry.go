@@ -120,10 +120,14 @@ type lossDetail struct {
 type offsetsMatch uint8
 
 const (
-	offsetsInconclusive offsetsMatch = iota // they were not compared, or neither case below holds
+	offsetsInconclusive offsetsMatch = iota // they were not compared, or no case below holds
 	offsetsApplied                          // the group has the transaction's offsets
 	offsetsBehind                           // the group has only earlier offsets
+	offsetsMixed                            // the group has both earlier and later offsets
 )
+
+// lacksAny reports whether the group is behind the transaction in at least one partition.
+func (m offsetsMatch) lacksAny() bool { return m == offsetsBehind || m == offsetsMixed }
 
 // loss is what is known about the loss of an expected marker.
 type loss uint8

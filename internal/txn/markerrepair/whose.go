@@ -183,7 +183,7 @@ func (c *markerCheck) applyBlocked(key partition) {
 	c.mu.Lock()
 	// Another client's last commit may have been anywhere, and the open transaction one that it aborted.
 	mayBeElsewhere := e.isPresumed() && !c.exclusive
-	mayBePredecessors := e.found.offsets != offsetsBehind && c.previous.contradicts(e.ended, key)
+	mayBePredecessors := !e.found.offsets.lacksAny() && c.previous.contradicts(e.ended, key)
 	c.mu.Unlock()
 	e.verdict = e.unverifiedVerdict()
 	if e.verdict != Unknown && !mayBeElsewhere && !mayBePredecessors {
