@@ -2,7 +2,6 @@ package txnsession_test
 
 import (
 	"errors"
-	"fmt"
 	"testing"
 	"time"
 
@@ -21,14 +20,12 @@ import (
 func forEachWrite(t *testing.T, writes map[string]outageWrite, test func(*outage, outageWrite)) {
 	t.Helper()
 	for name, write := range writes {
-		for _, setup := range []outageSetup{{user: documented, txnVersion: 0}, {user: documented, txnVersion: 2}} {
-			t.Run(fmt.Sprintf("%s/TV%d", name, setup.txnVersion), func(t *testing.T) {
-				inOutage(t, setup, func(o *outage) {
-					o.seedOffsetsTopic()
-					test(o, write)
-				})
-			})
-		}
+		t.Run(name, func(t *testing.T) {
+			eachOutage(t, func(o *outage) {
+				o.seedOffsetsTopic()
+				test(o, write)
+			}, documented)
+		})
 	}
 }
 
