@@ -33,6 +33,7 @@ type admission[R comparable] struct {
 	unlistedBytes int64
 
 	backlogs          int  // how many partitions had arrivals or a backlog at the last choice
+	yielded           int  // how many others had given up their arrivals, and would soon need room again
 	hasDroppedHealthy bool // a partition without a failing record has given up arrivals since there were last no backlogs
 	pausedPartitions  int  // how many partitions have a mode other than fetching
 
@@ -77,11 +78,15 @@ func (a *admission[R]) limit() int64 {
 
 // partLimit returns the size of a part at which all backlogs would fit. Small parts cost some traffic, so the limit is
 // strict only once large ones have had to be dropped, which costs more.
+//
+// The backlogs leave room for the partitions that have yielded, and will soon be fetched again. Otherwise each yield would
+// enlarge the parts, and so cause the next yield.
 func (a *admission[R]) partLimit() PartLimit {
 	if a.backlogs == 0 {
 		return PartLimit{}
 	}
-	return PartLimit{Bytes: max(1, a.limit()/int64(a.backlogs)), IsStrict: a.hasDroppedHealthy}
+	parts := int64(a.backlogs + a.yielded)
+	return PartLimit{Bytes: max(1, a.limit()/parts), IsStrict: a.hasDroppedHealthy}
 }
 
 // invalidate makes the next choosePartitions decide again.
@@ -140,6 +145,7 @@ func (a *admission[R]) choosePartitions(partitions []*partition[R]) {
 	// A pause makes a silent partition wait for room again, so a part that is slightly too large must not cause one.
 	hasRoomForSilent := a.arrivals.bytes+a.sourceBytes <= a.limit()+a.cfg.MaxBytes/8
 	var backlogs []*partition[R]
+	a.yielded = 0
 	for _, p := range partitions {
 		if p.quota.isReached {
 			a.unlistedBytes += p.arrivals.detach(a.cfg) // they will stay a while
@@ -147,6 +153,10 @@ func (a *admission[R]) choosePartitions(partitions []*partition[R]) {
 		switch {
 		case p.isRestoring: // it stays paused
 		case p.quota.isReached && p.admission.mode == pausedDropping: // it stays paused, since it could not use what it has given up
+			countsAsBacklog := p.arrivals.isTracked
+			if !countsAsBacklog && a.needsRoomSoon(p) {
+				a.yielded++
+			}
 		case len(p.arrivals.batches) > 0:
 			a.setMode(p, pausedKeeping)
 		case fetchesAll || a.keepsUp(p):

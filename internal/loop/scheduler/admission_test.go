@@ -63,6 +63,46 @@ func TestFailingAndHotPartitionsGiveUpTheirPlace(t *testing.T) {
 	}
 }
 
+// The first parts are too large, so some partitions must yield. The later parts are small enough for all.
+func TestHotPartitionsYieldOnlyOnce(t *testing.T) {
+	s := newCrowdedService(128)
+	s.batchRecords = 10
+	hot := s.addBacklogs(100, hotTenant, 100_000)
+	s.run()
+	mostYields := 0
+	for _, h := range hot {
+		mostYields = max(mostYields, h.rewinds)
+	}
+	assert.Equal(t, 1, mostYields)
+	assert.LessOrEqual(t, s.longestStandstill(), 2*time.Second)
+}
+
+func TestPartitionsThatYieldForLongLeaveTheirRoomToOthers(t *testing.T) {
+	const partitions = 40
+	for name, c := range map[string]struct {
+		kind          trouble
+		recordTime    time.Duration
+		quickBacklogs int
+	}{
+		"failing":              {failingTenant, time.Millisecond, 1},
+		"slow keys":            {hotTenant, 5 * time.Second, 1},
+		"no call has returned": {hotTenant, 40 * time.Second, 0},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newCrowdedService(128)
+			for _, b := range s.addBacklogs(partitions, c.kind, 100_000) {
+				b.timeOf = func(int64) time.Duration { return c.recordTime }
+			}
+			s.addBacklogs(c.quickBacklogs, backloggedTenant, 100_000)
+			var partBytes int64
+			s.clock.after(30*time.Second, func() { partBytes = s.fetch.Parts.Bytes })
+			s.run()
+			equalShare := s.cfg.MaxBytes / partitions
+			assert.Greater(t, partBytes, 2*equalShare)
+		})
+	}
+}
+
 // Each exceeds its partition's share of the buffer, as after a restart. Together they fit in memory beside the large ones.
 func TestSmallBacklogsDoNotWaitForLargeOnes(t *testing.T) {
 	s := newCrowdedService(64)

@@ -223,10 +223,15 @@ func (t *turns[R]) workOf(p *partition[R]) time.Duration {
 	return p.turns.recordTime * time.Duration(p.queued) / time.Duration(t.concurrency)
 }
 
-// guessTime returns how long some records of p would take if they had the member to themselves. It takes a partition of
-// unknown speed to be like the last one.
+// guessTime returns how long some records of p would take if they had the member to themselves.
 func (t *turns[R]) guessTime(p *partition[R], records int64) time.Duration {
-	return cmp.Or(p.turns.recordTime, t.lastRecordTime) * time.Duration(records) / time.Duration(t.concurrency)
+	return t.guessRecordTime(p) * time.Duration(records) / time.Duration(t.concurrency)
+}
+
+// guessRecordTime returns how long one record of p takes, or 0 if no call has been measured. It takes a partition of unknown
+// speed to be like the last one.
+func (t *turns[R]) guessRecordTime(p *partition[R]) time.Duration {
+	return cmp.Or(p.turns.recordTime, t.lastRecordTime)
 }
 
 // exceedsQuota reports whether p is at its quota, or has records that wait outside the buffer.

@@ -21,6 +21,9 @@ const (
 	// firstPatience is how long a partition waits for its first records in a line that outlasts maxStandstill. It may have
 	// waited at its last owner too. The time lets the estimates recover from slow first calls.
 	firstPatience = 20 * time.Second
+	// maxReservation is for how long the other backlogs leave room for a partition that has yielded. Smaller parts slow down a
+	// quick backlog, so they are worthwhile only if they prevent frequent yields.
+	maxReservation = 15 * time.Second
 )
 
 // noteStarved starts the wait of each backlog that has run out of records.
@@ -98,6 +101,13 @@ func (a *admission[R]) isStuck(p *partition[R]) bool {
 	waitsForKeys := p.queued > 0 && (len(p.queues[fresh]) == 0 || p.lead.isHolding)
 	isStuck := p.failing > 0 || waitsForKeys && a.congestion.isStarved()
 	return p.quota.isReached && isStuck
+}
+
+// needsRoomSoon reports whether p will use up its buffered records within maxReservation, even if they all have one key.
+func (a *admission[R]) needsRoomSoon(p *partition[R]) bool {
+	recordTime := a.turns.guessRecordTime(p)
+	isPredictable := p.failing == 0 && recordTime > 0
+	return isPredictable && recordTime*time.Duration(p.queued) < maxReservation
 }
 
 // yieldableBytes returns the most that reclaim can free.

@@ -16,6 +16,7 @@ func init() {
 
 		onceTest, yieldTest = "TestBacklogsAreFetchedOnceAndInTurn", "TestFailingAndHotPartitionsGiveUpTheirPlace"
 		standstillTest      = "TestNoBacklogStandsStillForFiveMinutes"
+		longYieldTest       = "TestPartitionsThatYieldForLongLeaveTheirRoomToOthers"
 		ownTimeTest         = "TestQuickBacklogIsChargedOnlyItsOwnTime"
 		heapTest            = "TestLiveHeapStaysWithinTheDocumentedLimit"
 		burstsTest          = "TestBurstsOnManyPartitionsTakeBoundedMemory"
@@ -53,6 +54,10 @@ func init() {
 
 		// How much a backlog gets, and how long it waits: admission.go and yield.go.
 		flowMutant("flow/parts-never-shrink", "TestSmallPartsLetAllBacklogsRunWithoutFetchingAgain", admission, "if a.backlogs == 0", "if true"),
+		flowMutant("flow/parts-grow-with-each-yield", "TestHotPartitionsYieldOnlyOnce", admission, "a.yielded++", ""),
+		flowMutant("flow/parts-leave-room-for-failing-partitions", longYieldTest, yield, "p.failing == 0 && recordTime", "recordTime"),
+		flowMutant("flow/parts-leave-room-for-unmeasured-partitions", longYieldTest, yield, " && recordTime > 0", ""),
+		flowMutant("flow/parts-leave-room-for-slow-keys", longYieldTest, yield, "< maxReservation", "< 1000*maxReservation"),
 		flowMutant("flow/no-backlog-is-ever-overdue", standstillTest, yield, "if isStarved &&", "if false && isStarved &&"),
 		flowMutant("flow/every-backlog-is-overdue", "TestBacklogsThatWaitLessAreFetchedOnce", yield, ">= a.patienceOf", ">= 0*a.patienceOf"),
 		flowMutant("flow/overdue-backlog-ignores-the-turns-before-its-own", "TestBacklogsThatBeginTogetherStandStillNoLonger", yield, " - a.turns.timeOfTurns(a.backlogs)", ""),
