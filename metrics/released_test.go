@@ -9,7 +9,7 @@ import (
 	"github.com/ktxn/ktxn/metrics"
 )
 
-// Dashboards and alerts depend on what the releases up to 1185f17c exported. The plugins derive their names from these.
+// Dashboards and alerts depend on what the releases up to 2867941c exported. The plugins derive their names from these.
 func TestReleasedMetricsKeepTheirNamesAndLabels(t *testing.T) {
 	kinds := map[metrics.Kind]string{metrics.Counter: "counter", metrics.Gauge: "gauge", metrics.Histogram: "histogram"}
 	var got []string

@@ -1,6 +1,6 @@
 package ktxnprom_test
 
-// released has the names and sorted labels that the releases up to 1185f17c exported, except for those that need
+// released has the names and sorted labels that the releases up to 2867941c exported, except for those that need
 // a database or a postponed record.
 var released = []string{
 	"ktxn_commit_duration_seconds",
