@@ -31,11 +31,15 @@ import (
 //  5. After a commit, the records are acknowledged normally. Otherwise they are in doubt, as
 //     redelivered records are, until the log shows whether to skip them or return them from Poll.
 //
+// Prepare takes steps 3 and 4 too, and leaves EndTxn to any process. Every later claim on the records waits for
+// this one, so the validation stays true however long that takes. Step 5 follows when the writer's own session
+// ends the transaction, or is closed. A closed session's verdict is unknown, so the log decides.
+//
 // Step 4 alone prevents duplicates (invariant 12 of docs/design.md). Withholding the records that are
 // in doubt only saves work that would be aborted.
 
 var (
-	// ErrDuplicate means that a commit was not sent because another transaction
+	// ErrDuplicate means that Commit or Prepare has failed because another transaction
 	// has already committed some of its records. Call Abort; the next Poll returns
 	// the remaining records. It occurs only with a [ClaimLog]. A record that is in the transaction twice
 	// causes it too. If the error is frequent, locks expire before the commit: lower [MaxRecords], or use
@@ -73,6 +77,13 @@ var errUnclaimed = errors.New("records were acknowledged while Commit was runnin
 // uses the record lock duration as its timeout, starting with its second
 // transaction, because other members wait that long for a dead member's
 // records.
+//
+// You may also call [txnsession.Session.Prepare], and have another process commit.
+// Set [AutoRenew], and a TransactionTimeout that the committer can meet. The consumer
+// keeps the records until you end the transaction on the same session, or close that
+// session. After a Close, it reads the outcome from the log. It then acknowledges the
+// records and lists them in Batch.Skipped, or Poll returns them again. Do not release
+// them yourself, which would count as a delivery.
 //
 // Before you replace or remove a group's claim log, let the group reach a lag
 // of zero, and then stop all members. Only the old log knows the records that
@@ -329,6 +340,9 @@ func (cl *claims) failPollIfLost(err error) {
 	}
 }
 
+// ClaimLog tells the session which topic has the claim.
+func (w claimWriter) ClaimLog() string { return w.txns.claims.log.Topic() }
+
 // Settle does nothing; claimValidator settles the records.
 func (claimWriter) Settle(txnsession.Verdict) {}
 
@@ -341,6 +355,7 @@ func (cv claimValidator) Flush(ctx context.Context) error {
 	pr.mu.Lock()
 	written := cl.written[cv.s]
 	hasUnclaimed := slices.ContainsFunc(cv.txns.staged[cv.s], func(r *lockedRecord) bool { return r.claim != claimIncluded })
+	cv.txns.noteClaimWritten(cv.s)
 	pr.mu.Unlock()
 	if hasUnclaimed {
 		return errUnclaimed
@@ -381,7 +396,7 @@ func (cv claimValidator) Settle(v txnsession.Verdict) {
 		cl.committed = true
 		cl.acknowledge(recs)
 	} else {
-		cl.requeue(recs, copies)
+		cl.requeue(recs, copies, v)
 		switch {
 		case v == txnsession.Unknown:
 			cl.mustReadToEnd = true // the outcome must be read from the log

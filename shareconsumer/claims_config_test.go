@@ -111,7 +111,7 @@ func TestClaimsLimitTheTransactionTimeout(t *testing.T) {
 	eachClaims(t, func(k *claimKit) {
 		k.config("share.record.lock.duration.ms", "15000")
 		k.write("0", "1")
-		lines := new(testkit.Log)
+		lines := &testkit.Log{Verbosity: kgo.LogLevelInfo}
 		c, s := k.member("a")
 		mine := k.Session(k.Client(kgo.WithLogger(lines)), "mine-"+k.group, txnsession.TransactionTimeout(50*time.Second))
 		require.NoError(k, mine.Initialize(k.Ctx()))

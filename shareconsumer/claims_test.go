@@ -217,7 +217,7 @@ func TestClaimDoesNotWaitForBufferSpace(t *testing.T) {
 		p.Produce(k.Ctx(), kgo.StringRecord("output"), nil)
 		k.stage(c, s, recs...)
 		_, err = s.Prepare(k.Ctx())
-		require.ErrorIs(k, err, txnsession.ErrState, "others wait for the records")
+		require.NoError(k, err)
 		require.NoError(k, s.Commit(k.Ctx()))
 		require.NoError(k, p.Close(k.Ctx()))
 	})

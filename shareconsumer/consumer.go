@@ -261,7 +261,8 @@ func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
 //
 // No released broker supports KIP-1289, so use a [ClaimLog] with those. This
 // call then sends nothing, and an expired lock is not an error. Instead, Commit
-// fails with [ErrDuplicate] if another member has committed the record.
+// fails with [ErrDuplicate] if another member has committed the record. Only with
+// a claim log can the transaction be prepared, for another process to commit.
 func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession.Session, acks ...Ack) error {
 	if s == nil && c.txns.proto == nil { // the parts of a zero Consumer are not linked
 		return c.proto.fail(opAcknowledge, errNoSession)

@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/share/claimlog"
+	"github.com/ktxn/ktxn/txnsession"
 )
 
 // With a claim log, a record is in doubt if a transaction may already have committed it. That
@@ -47,7 +48,7 @@ func (cl *claims) addInDoubt(r *lockedRecord) {
 
 // requeue puts in doubt the records of a transaction that is not known to have committed.
 // Poll returns fresh copies of them; records without a copy are released. mu is held.
-func (cl *claims) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
+func (cl *claims) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record, v txnsession.Verdict) {
 	now := cl.proto.now()
 	for _, r := range recs {
 		fresh := copies[r]
@@ -62,6 +63,7 @@ func (cl *claims) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Re
 		r.returnedAt = now
 		r.record = fresh
 		r.claim = claimInDoubt
+		r.awaitsOwnClaim = v == txnsession.Unknown
 		cl.inDoubt = append(cl.inDoubt, r)
 	}
 }
@@ -87,6 +89,7 @@ func (cl *claims) resolve() {
 		switch {
 		case len(done) > 0 && cl.checked[topic]:
 			r.wasSkipped = true
+			cl.committed = cl.committed || r.awaitsOwnClaim
 			committed = append(committed, r)
 			cl.warnOfFirstDelivery(r, now)
 			cl.drop(r)
@@ -98,6 +101,7 @@ func (cl *claims) resolve() {
 			release = append(release, r)
 			cl.drop(r)
 		default:
+			r.awaitsOwnClaim = false
 			free = append(free, r)
 		}
 	}
@@ -160,7 +164,8 @@ func (cl *claims) acknowledge(recs []*lockedRecord) {
 			continue
 		}
 		status := kgo.AckAccept
-		if r.stage == staged {
+		isOwnCommit := r.stage == staged || r.awaitsOwnClaim
+		if isOwnCommit {
 			status = r.status
 		}
 		r.stage = delivered

@@ -97,7 +97,9 @@ func ImplicitAcks() Opt { return opt{func(c *config) { c.implicit = true }} }
 //
 // With a [ClaimLog], the records in a transaction are renewed too, until the
 // transaction ends or fails, its timeout has passed since it first acknowledged
-// a record, or the consumer is closed. Under KIP-1289 they are not.
+// a record, or the consumer is closed. Under KIP-1289 they are not. Those of a
+// prepared transaction are renewed for as long as a committer can commit it, also
+// after its session is closed.
 //
 // A record that a transaction could not acknowledge (INVALID_RECORD_STATE) is
 // not renewed, since its lock may be lost already.

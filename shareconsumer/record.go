@@ -57,6 +57,7 @@ type lockedRecord struct {
 	withMember       bool                // a loop or sink has it, and may finish it even without the lock
 	handouts         uint16              // how often Poll has returned it to the application, as after aborts; always 0 in a loop or sink
 	checked          uint32              // transactions.checks when stageable last saw it
+	awaitsOwnClaim   bool                // in doubt because the outcome of its transaction is unknown; status applies if that commits
 	returnedAt       time.Time           // when a transaction that had staged it last ended without a known commit; zero if none has
 }
 
@@ -213,7 +214,8 @@ type Batch struct {
 	// fetch these partitions.
 	Errs []PartitionError
 	// Skipped lists records that were redelivered after a transaction had
-	// committed them. It is set only with a [ClaimLog]. The consumer acknowledges
+	// committed them, and those of a prepared transaction that was committed after
+	// you closed its session. It is set only with a [ClaimLog]. The consumer acknowledges
 	// them; no action is needed.
 	Skipped []Range
 }

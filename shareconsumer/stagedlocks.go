@@ -13,6 +13,9 @@ import (
 // therefore continues while the transaction can still commit. It must stop after that, or an abandoned
 // transaction would withhold its records from the group forever.
 //
+// A prepared transaction can still commit. If its session is closed, the records are in doubt, and are renewed
+// for as long as the log shows their claim as open.
+//
 // A renewal only saves work. The claim alone decides which transaction commits a record (invariant 12 of
 // docs/design.md). Under KIP-1289 the leader has the acknowledgement, and would reject a renewal. Loops and
 // sinks stage their records only when they commit, and need none.
@@ -26,6 +29,14 @@ func (t *transactions) startRenewing(s *txnsession.Session) {
 	}
 }
 
+// noteClaimWritten makes the timeout that limits the renewals for s count from now. The coordinator's clock has started
+// by now, but perhaps only with the claim, long after the first staged record. mu is held.
+func (t *transactions) noteClaimWritten(s *txnsession.Session) {
+	if t.isRenewing(s) {
+		t.renewing[s] = time.Now()
+	}
+}
+
 // isRenewedInTransaction reports whether AutoRenew covers a staged record. It does not if the record was
 // redelivered to this member, because the broker would apply the renewal to the new delivery. mu is held.
 func (r *lockedRecord) isRenewedInTransaction() bool {
@@ -35,7 +46,7 @@ func (r *lockedRecord) isRenewedInTransaction() bool {
 // stopIfDoomed stops the renewals for the transaction of s if it has failed or timed out. mu is held, but
 // is released for the call to the session.
 //
-// The timeout counts from the first staged record. Begin may come long before, as when Poll waits in between, and
+// Until the claim is written, the timeout counts from the first staged record. Begin may come long before, as when Poll waits in between, and
 // the coordinator's clock starts only with the first request.
 func (t *transactions) stopIfDoomed(s *txnsession.Session) {
 	since := t.renewing[s]
@@ -43,8 +54,8 @@ func (t *transactions) stopIfDoomed(s *txnsession.Session) {
 	isOpen, timeout := door.Of(s).TransactionStatus()
 	t.proto.mu.Lock()
 	mayCommit := isOpen && time.Since(since) < timeout
-	mayBeAnotherTransaction := !t.renewing[s].Equal(since)
-	if mayCommit || mayBeAnotherTransaction || !t.isRenewing(s) {
+	hasRestarted := !t.renewing[s].Equal(since) // by a claim, or by another transaction
+	if mayCommit || hasRestarted || !t.isRenewing(s) {
 		return
 	}
 	delete(t.renewing, s)

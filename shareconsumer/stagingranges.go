@@ -1,6 +1,7 @@
 package shareconsumer
 
 import (
+	"errors"
 	"fmt"
 	"sort"
 
@@ -41,14 +42,25 @@ func (t *transactions) resolveRanges(ranges []shareack.Ack) ([]lockedAck, error)
 		for offset := a.First; offset <= a.Last; offset++ {
 			r := t.proto.deliveredAt(key, offset)
 			if r == nil {
-				return nil, fmt.Errorf("%w: offset %d of partition %d is a gap, was not polled, is already acknowledged, or has lost its lock; "+
-					"list only the offsets of held records, or pass the records to AcknowledgeTransactionally: %w",
-					ErrNotHeld, offset, a.Partition, kerr.InvalidRecordState)
+				return nil, rangeNotHeld(a, offset)
 			}
 			acks = append(acks, lockedAck{r, a.Status})
 		}
 	}
 	return acks, nil
+}
+
+var errMayBeGap = errors.New("is a gap, was not polled, is already acknowledged, or has lost its lock")
+
+// rangeNotHeld returns the error for an offset of a range that is not a held record.
+func rangeNotHeld(a shareack.Ack, offset int64) error {
+	reason := errMayBeGap
+	if offset == a.First {
+		reason = shareack.ErrFirstNotHeld
+	}
+	return fmt.Errorf("%w: offset %d of partition %d %w; "+
+		"list only the offsets of held records, or pass the records to AcknowledgeTransactionally: %w",
+		ErrNotHeld, offset, a.Partition, reason, kerr.InvalidRecordState)
 }
 
 // deliveredAt returns the polled and unacknowledged record at an offset, or nil if no share session has it. mu

@@ -2,6 +2,7 @@ package shareconsumer_test
 
 import (
 	"context"
+	"errors"
 	"math"
 	"testing"
 	"testing/synctest"
@@ -171,12 +172,25 @@ func TestAddShareAcksClaimsOnlyHeldRecords(t *testing.T) {
 				err := p.add(bad)
 				require.ErrorContains(p, err, "AcknowledgeTransactionally")
 				require.ErrorIs(p, err, kerr.InvalidRecordState)
-				require.ErrorIs(p, err, txnsession.ErrShareAcksUnsupported)
+				beginsWithHeldRecord := name != "another partition" && name != "a lost share session"
+				require.Equal(p, beginsWithHeldRecord, errors.Is(err, txnsession.ErrShareAcksUnsupported), err)
 				require.Equal(p, wasHeld, p.a.Held(), "no record is staged")
 				p.mustAbort(err, shareconsumer.ErrNotHeld)
 			})
 		})
 	}
+}
+
+// The guide tells a worker to stop after ErrShareAcksUnsupported, and a restart is no reason for that.
+func TestAddShareAcksReportsABrokersRestartAsALostLock(t *testing.T) {
+	on(t, testkit.Embedded, func(k *kit) {
+		p := newAdding(k, shareconsumer.AutoRenew())
+		require.NoError(p, p.emb.RestartNode(0))
+		p.work(40 * time.Second)
+		err := p.add(p.span(0, 0), p.span(1, 1))
+		require.NotErrorIs(p, err, kerr.UnsupportedVersion)
+		p.mustAbort(err, shareconsumer.ErrNotHeld)
+	}, txntest.NumBrokers(1))
 }
 
 func TestAddShareAcksThatCannotClaimIsAbortable(t *testing.T) {
@@ -206,7 +220,9 @@ func TestAddShareAcksThatCannotClaimIsAbortable(t *testing.T) {
 		"TwoPhaseCommit": func(p *adding) {
 			p.s = p.session("other", txnsession.TwoPhaseCommit())
 			require.NoError(p, p.s.Begin(p.Ctx()))
-			p.mustAbort(p.add(p.span(0, 1)), shareconsumer.ErrClaimLogConfig)
+			err := p.add(p.span(0, 1))
+			require.ErrorContains(p, err, "replace it with a TransactionTimeout")
+			p.mustAbort(err, shareconsumer.ErrClaimLogConfig)
 		},
 	} {
 		t.Run(name, func(t *testing.T) { embeddedAdding(t, test, txntest.KIP939()) })

@@ -216,6 +216,7 @@ func TestPrepareRejectsWhatItsFlushStages(t *testing.T) {
 		_, err = s.Prepare(k.Ctx())
 		require.ErrorIs(k, err, txnsession.ErrState)
 		require.True(k, txnsession.NeverSent(err), err)
+		require.ErrorContains(k, err, "a consumer with a ClaimLog")
 		require.NotContains(k, allowed(k, err), "Prepare")
 		require.Contains(k, allowed(k, err), "Commit")
 		require.Equal(k, txnsession.StateInTransaction, s.State())

@@ -34,6 +34,9 @@ type config struct {
 // and the broker's transaction.max.timeout.ms is the limit. It cannot be
 // combined with [TwoPhaseCommit], which has no time limit.
 //
+// Without this option, a share consumer's claim log lowers the timeout to the group's
+// lock duration, from the session's second transaction on.
+//
 // The coordinator gets a timeout that is up to 100 ms and 5% shorter. By that
 // difference, the session tells its own requests from those of a successor.
 func TransactionTimeout(d time.Duration) Opt {

@@ -2,13 +2,20 @@ package txnsession
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"sync"
 	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/share/shareack"
 )
+
+// This file has a session's side of a claim log. Package claimlog explains claims.
 
 // claimingMembers holds a netclient's share consumers that have a claim log. AddShareAcks gets only the IDs of a
 // group and a member, and finds the consumer here if the cluster lacks KIP-1289.
@@ -72,12 +79,79 @@ func (s *Session) claimThrough(ctx context.Context, t *transaction, w *work, mem
 		return s.addClaims(t, p, acks)
 	})
 	if err != nil {
-		// A program may fall back to AcknowledgeTransactionally after ErrShareAcksUnsupported, as for a range with a gap.
-		err = &messageError{"using the consumer's claim log: " + err.Error(), []error{err, ErrShareAcksUnsupported}}
-		return s.workFailed(ctx, t, w, transport.Result{Err: err, Class: transport.ClassAbortable})
+		return s.workFailed(ctx, t, w, transport.Result{Err: claimThroughError(err), Class: transport.ClassAbortable})
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	w.forget(t)
 	return nil
+}
+
+// claimThroughError returns the error of an AddShareAcks whose records a claim log has not taken.
+//
+// The error matches ErrShareAcksUnsupported if KIP-1289 might have accepted the call, as for a range with a gap. A program
+// then falls back to AcknowledgeTransactionally, or stops. It must do neither because a broker's restart has taken a lock.
+func claimThroughError(cause error) error {
+	matches := []error{cause}
+	if !errors.Is(cause, shareack.ErrFirstNotHeld) {
+		matches = append(matches, ErrShareAcksUnsupported)
+	}
+	return &messageError{"using the consumer's claim log: " + cause.Error(), matches}
+}
+
+var errClaimsTwoPhase = errors.New("transactions of a TwoPhaseCommit session never time out, so other members would wait forever for the records of a crashed member; " +
+	"Prepare also works without that option, so replace it with a TransactionTimeout that the committer can meet")
+
+// checkClaims returns an error if t cannot use a claim log. It must precede addClaims.
+func (s *Session) checkClaims(t *transaction, acks *shareWork) error {
+	switch {
+	case !t.tv2():
+		return fmt.Errorf("%w: %w", acks.Claims.Rejected, shareack.ErrClaimsNeedTV2)
+	case s.cfg.twoPhase:
+		return fmt.Errorf("%w: %w", acks.Claims.Rejected, errClaimsTwoPhase)
+	}
+	return nil
+}
+
+// addClaims adds share group records to t that are acknowledged after the commit. Until
+// then the claim log tracks them: the participants write and validate their claim.
+func (s *Session) addClaims(t *transaction, p Participant, acks *shareWork) error {
+	s.limitTimeout(acks.Claims.Lock)
+	return s.beginShareAcks(t, p, acks)
+}
+
+// limitTimeout caps the timeout of future transactions at the record lock duration. If
+// this process dies after it has written a claim, other members wait for that transaction
+// to time out. If the application has chosen a timeout, limitTimeout keeps it: a writer that
+// hands its transactions off needs a longer one.
+func (s *Session) limitTimeout(lock time.Duration) {
+	s.mu.Lock()
+	outlastsLock := s.timeoutLocked() > lock && lock > 0
+	isUsersChoice := s.cfg.txnTimeoutSet && !s.cfg.ofLoop
+	if outlastsLock && !s.cfg.txnTimeoutSet {
+		s.claimTimeout = lock
+		s.mustInit = true // only InitProducerId tells the coordinator the timeout
+	}
+	s.mu.Unlock()
+	if outlastsLock && isUsersChoice && s.tc.Warnings().IsFirst(timeoutOutlastsLock) {
+		s.tc.Logger().Log(kgo.LogLevelInfo, timeoutOutlastsLock, "transactional_id", s.id, "transaction_timeout", s.cfg.txnTimeout, "lock", lock)
+	}
+}
+
+const timeoutOutlastsLock = "TransactionTimeout is longer than the lock duration of the share group; if this process dies, others may wait that long for its records"
+
+// claimWriter is the participant of phaseClaim.
+type claimWriter interface{ ClaimLog() string }
+
+// isClaimLogLocked reports whether t writes claims to topic. s.mu is held.
+func (t *transaction) isClaimLogLocked(topic string) bool {
+	for _, p := range t.participants {
+		if p.phase != phaseClaim {
+			continue
+		}
+		if w, ok := p.p.(claimWriter); ok && w.ClaimLog() == topic {
+			return true
+		}
+	}
+	return false
 }

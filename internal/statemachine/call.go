@@ -48,8 +48,8 @@ type Kind struct {
 	OffsetsInDoubt, AcksInDoubt bool
 	// GateClosed: Commit, Abort or Prepare has begun, and no new work is accepted.
 	GateClosed bool
-	// AcksStaged: the transaction contains share group acknowledgements, whose locks would
-	// expire while it is prepared.
+	// AcksStaged: the transaction contains KIP-1289's share group acknowledgements, whose locks would
+	// expire while it is prepared. Those in a claim log do not count.
 	AcksStaged bool
 	// WasPrepared: the transaction was prepared, so Complete can determine its outcome or
 	// return the outcome again.

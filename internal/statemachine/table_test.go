@@ -251,7 +251,7 @@ func renderStates() string {
 		"- A session with `TwoPhaseCommit` does not allow Initialize while a commit or abort is unresolved.\n" +
 		"- After an Initialize that got no identity while a transaction was open, InitializeKeepPrepared is not allowed.\n" +
 		"- If SendOffsets or AddShareAcks was interrupted, its offsets or acknowledgements may be missing from the transaction. Retry the call before Prepare or Commit.\n" +
-		"- A transaction with share acknowledgements cannot be prepared.\n" +
+		"- A transaction with KIP-1289's share acknowledgements cannot be prepared; one with a claim log can.\n" +
 		"- Once Commit, Abort or Prepare has begun, the transaction accepts no more work, even if that call was canceled and the transaction is still open. Only interrupted calls may be retried.\n" +
 		"- Complete is also allowed while the commit or abort of a prepared transaction is unresolved, and in a resumed session whose transaction has ended.\n")
 	return b.String()

@@ -16,6 +16,9 @@
 // output. So no clock, lock or delivery count has to be trusted; the share group's locks only make
 // conflicts rare. A transaction waits only for earlier claims, which rules out deadlock.
 //
+// A worker may also prepare its transaction after the validation, and leave the commit to another process.
+// To the other workers, that claim looks like one whose worker has crashed just before its commit.
+//
 // Claims require transaction version 2. With earlier versions, consecutive transactions share an epoch,
 // so a delayed EndTxn could commit the next transaction before its claim is validated.
 //

@@ -79,6 +79,10 @@ type Claims[P any] struct {
 	Rejected error
 }
 
+// ErrFirstNotHeld means that a member does not hold the first offset of a range. A range never begins with a gap,
+// so that offset is a record.
+var ErrFirstNotHeld = errors.New("was not polled, is already acknowledged, or has lost its lock")
+
 // Same reports whether r repeats o, a request that was interrupted.
 func (r *Request) Same(o *Request) bool {
 	return r.Group == o.Group && r.MemberID == o.MemberID && slices.Equal(r.Acks, o.Acks)
