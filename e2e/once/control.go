@@ -23,6 +23,8 @@ type job struct {
 	Seeds       []string
 	Worker      int
 	NoClaimLog  bool
+	AutoRenew   bool
+	Role        role
 	Loop        Group
 	Records     int
 	Concurrency int
@@ -44,6 +46,9 @@ const (
 	afterClaim   point = "after the claim"
 	beforeCommit point = "just before the commit"
 	afterCommit  point = "between commit and acknowledgement"
+	// Only a worker that hands off reaches these. Its beforeCommit is inside Prepare.
+	afterPrepare point = "between Prepare and the hand-off"
+	afterHandOff point = "after the hand-off"
 	// inTransaction is where a loop has written its output and its offsets or its claim. With
 	// concurrent calls, it may have written only some of its output.
 	inTransaction point = "with an open transaction"
@@ -63,6 +68,8 @@ type event struct {
 	ProducerID *int64 // of the transaction in which the worker is about to halt
 	Warning    string // a library warning, without its key-value pairs
 	Log        string
+	HandOff    *handOff
+	HandOffEnd *handOffEnd
 }
 
 // IsWorker reports whether [Run] has started this process. It must then call [Work].
@@ -73,11 +80,11 @@ func IsWorker() bool { return os.Getenv(jobEnv) != "" }
 func Work() int {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	c := &control{haltAt: nowhere}
+	c := &control{haltAt: nowhere, handOffs: make(chan handOff, 1)}
 	c.changed = sync.NewCond(&c.mu)
 	go func() {
 		for orders := bufio.NewScanner(os.Stdin); orders.Scan(); {
-			c.order(point(orders.Text()))
+			c.receive(orders.Bytes())
 		}
 		c.order(nowhere)
 		cancel()
@@ -86,8 +93,11 @@ func Work() int {
 	err := json.Unmarshal([]byte(os.Getenv(jobEnv)), &j)
 	if err == nil {
 		work := copyRecords
-		if j.Loop != "" {
+		switch {
+		case j.Loop != "":
 			work = runLoop
+		case j.Role == commitsHandOffs:
+			work = runCommitter
 		}
 		err = work(ctx, j, c)
 	}
@@ -104,6 +114,18 @@ type control struct {
 	changed *sync.Cond
 	haltAt  point
 	halted  bool // a goroutine has reached haltAt
+	// handOffs has the committer's work. A waiting worker gets its hand-off back here once it has ended.
+	handOffs chan handOff
+}
+
+// receive handles a line from the run, which is a hand-off in JSON or else a point to halt at.
+func (c *control) receive(line []byte) {
+	var h handOff
+	if json.Unmarshal(line, &h) == nil {
+		c.handOffs <- h
+		return
+	}
+	c.order(point(line))
 }
 
 func (c *control) order(haltAt point) {

@@ -8,6 +8,11 @@
 // transaction. Nodes may be killed too. Finally, other clients count each number in the
 // committed output.
 //
+// With [Config.HandOff] the workers prepare their transactions, and a committer process ends them. Half
+// of the workers wait for it and call Complete, and the others close the session and poll on. The
+// committer is killed and stopped too. The output must agree with each verdict that it or Complete reports.
+// Worker faults are then half as frequent, and every second one is targeted.
+//
 // With [Config.Loop] the workers run txnloop. Some inputs are then invalid and must be
 // dead-lettered, and the handler fails too. Worker faults do not overlap, so that the run can
 // measure how long a killed member's work is stalled. [Config.Concurrency] makes calls overlap, and

@@ -12,15 +12,12 @@ import (
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
-const (
-	faultEvery = 2 * time.Second
-	// overtakeLimit bounds each wait during a stop after the poll. Nodes may be down meanwhile.
-	overtakeLimit = 20 * time.Second
-)
+// overtakeLimit bounds each wait during a stop after the poll. Nodes may be down meanwhile.
+const overtakeLimit = 20 * time.Second
 
 // fault is what is done to a worker.
 type fault struct {
-	kind  Counter // kills or stops; for loops see loopFaults
+	kind  Counter // kills or stops; see also loopFaults and committerFaults
 	at    point
 	lasts time.Duration // if it is a stop or an outage
 }
@@ -40,11 +37,27 @@ var targeted = []fault{
 	{kind: kills, at: afterCommit},
 }
 
+// schedule says when the workers' faults begin, and which of them are targeted.
+type schedule struct {
+	interval      time.Duration
+	targetedEvery int
+	targeted      []fault
+}
+
+func (c Config) schedule() schedule {
+	if c.HandOff {
+		// No successor aborts the transaction of a killed worker, so its claim blocks the others until
+		// the timeout. With more frequent kills, the workers would do little but wait.
+		return schedule{interval: 4 * time.Second, targetedEvery: 2, targeted: targetedAtHandOffs}
+	}
+	return schedule{interval: 2 * time.Second, targetedEvery: 3, targeted: targeted}
+}
+
 // chooseFault returns the i-th fault. Some stops outlast the group's session timeout too.
-func chooseFault(rng *rand.Rand, i int) fault {
+func (s schedule) chooseFault(rng *rand.Rand, i int) fault {
 	f := fault{kind: kills, at: nowhere}
-	if i%3 == 0 {
-		f = targeted[i/3%len(targeted)]
+	if i%s.targetedEvery == 0 {
+		f = s.targeted[i/s.targetedEvery%len(s.targeted)]
 	} else if rng.IntN(3) == 0 {
 		f.kind = stops
 	}
@@ -52,18 +65,22 @@ func chooseFault(rng *rand.Rand, i int) fault {
 	return f
 }
 
-// disturbWorkers starts a fault every faultEvery until input is done. Faults overlap, but
+// disturbWorkers starts faults on a schedule until input is done. Faults overlap, but
 // each worker has at most one at a time. If it returns nil, all workers are running.
 func (r *run) disturbWorkers(ctx, input context.Context) error {
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 0))
 	var faults errgroup.Group
 	var taken [workers]atomic.Bool
+	plan := r.cfg.schedule()
 	began := time.Now()
-	for i := 0; wait.Sleep(input, time.Until(began.Add(time.Duration(i+1)*faultEvery))); i++ {
-		f, order := chooseFault(rng, i), rng.Perm(workers)
+	for i := 0; wait.Sleep(input, time.Until(began.Add(time.Duration(i+1)*plan.interval))); i++ {
+		f, order := plan.chooseFault(rng, i), rng.Perm(workers)
 		free := -1
 		if !await(input, r.cfg.Duration, func() bool {
-			free = slices.IndexFunc(order, func(n int) bool { return !taken[n].Load() && !r.isSpared(n, f) })
+			free = slices.IndexFunc(order, func(n int) bool {
+				isEligible := r.cfg.role(n).reaches(f.at) && !r.isSpared(n, f)
+				return isEligible && !taken[n].Load()
+			})
 			return free >= 0
 		}) {
 			break
@@ -84,20 +101,30 @@ func (r *run) isSpared(n int, f fault) bool {
 	return n == 0 && f.kind == kills && !r.cfg.NoClaimLog && r.counter(trims) == 0
 }
 
+// halt waits until p has reached the point of f, and returns the value of a record that p holds there. It
+// returns false if the input ends first.
+func (r *run) halt(input context.Context, p *process, f fault) (held string, ok bool) {
+	if f.at == nowhere {
+		return "", true
+	}
+	p.haltAt(f.at)
+	select {
+	case held = <-p.halted:
+		r.add(f.kind.at(f.at), 1)
+		return held, true
+	case <-input.Done():
+		p.haltAt(nowhere)
+		return "", false
+	}
+}
+
 // inject applies a fault to worker n. A targeted fault is skipped if the input ends before
 // the worker reaches its point.
 func (r *run) inject(ctx, input context.Context, n int, f fault) error {
 	p := r.workers[n]
-	var held string
-	if f.at != nowhere {
-		p.haltAt(f.at)
-		select {
-		case held = <-p.halted:
-			r.add(f.kind.at(f.at), 1)
-		case <-input.Done():
-			p.haltAt(nowhere)
-			return nil
-		}
+	held, ok := r.halt(input, p, f)
+	if !ok {
+		return nil
 	}
 	r.add(f.kind, 1)
 	if f.kind == kills {

@@ -3,6 +3,7 @@ package once
 import (
 	"context"
 	"fmt"
+	"slices"
 	"strconv"
 	"time"
 
@@ -27,7 +28,7 @@ func isPoison(n, records int) bool { return n%3001 == 1000 && n < tailStart(reco
 func isRejected(n, records int) bool { return n%499 == 100 && !isPoison(n, records) }
 
 // writeInput writes the numbers from 0 on, evenly over the run's duration. On a slow machine the
-// tail of a loop's input only trickles, for as long as the run needs records to arrive.
+// tail of the input only trickles, for as long as the run needs records to arrive.
 func (r *run) writeInput(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, r.cfg.Duration+4*waitTimeout)
 	defer cancel()
@@ -63,13 +64,16 @@ func (c Config) inputTime(elapsed time.Duration) time.Duration {
 }
 
 // needsInput reports whether a run of loops still lacks a kind of fault, or a poison record is not
-// yet dead-lettered.
+// yet dead-lettered. A run with hand-offs needs input while a required counter is 0.
 func (r *run) needsInput() bool {
-	if r.cfg.Loop == "" {
+	if r.cfg.Loop == "" && !r.cfg.HandOff {
 		return false
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.cfg.HandOff {
+		return slices.ContainsFunc(r.report.required(), func(f Counter) bool { return r.report.Counters[f] == 0 })
+	}
 	for n, times := range r.output.times {
 		if times == 0 && isPoison(n, r.cfg.Records) {
 			return true

@@ -32,8 +32,12 @@ type Config struct {
 	// Table makes the loops keep a running total per key in a state.Table, and put it in each output. It
 	// requires a consumer group, and a Released commit must have package state.
 	Table bool
-	// Released, if set, is a commit against which half of the loops are built. The working directory
-	// must then be in a clone that has it.
+	// HandOff makes the workers prepare their transactions, and pass them to a committer process that
+	// is killed and stopped too. Released workers still commit their own. The input keeps flowing until
+	// each required counter is positive. It cannot be combined with Loop or NoClaimLog.
+	HandOff bool
+	// Released, if set, is a commit against which half of the workers are built. The working directory
+	// must then be in a clone that has it. It requires Loop or HandOff.
 	Released string
 	// KillNodeEvery is the interval between node kills. If it is 0, no node is killed.
 	KillNodeEvery time.Duration
@@ -82,8 +86,12 @@ func (c Config) Validate() error {
 		return errors.New("cuts and bursts require txnloop")
 	case c.Concurrency < 0:
 		return errors.New("the concurrency must not be negative")
-	case c.Loop == "" && (c.Concurrency > 1 || c.Released != ""):
-		return errors.New("concurrent calls and released workers require txnloop")
+	case c.Loop == "" && c.Concurrency > 1:
+		return errors.New("concurrent calls require txnloop")
+	case c.Loop == "" && !c.HandOff && c.Released != "":
+		return errors.New("released workers require txnloop or hand-offs")
+	case c.HandOff && (c.Loop != "" || c.NoClaimLog):
+		return errors.New("hand-offs require a claim log, and cannot use txnloop")
 	case c.Gaps && (c.Concurrency < 2 || !c.Loop.isConsumerGroup()):
 		return errors.New("gaps require concurrent calls in a consumer group")
 	case c.Gaps && c.Released != "":
@@ -102,6 +110,8 @@ type run struct {
 	fail           context.CancelCauseFunc
 	workers        []*process // nil: not started; a fault that has taken a number may replace its process
 	releasedWorker string     // the executable, with Config.Released
+	committer      *process   // with Config.HandOff; disturbCommitter replaces it
+	handOffs       handOffStore
 
 	commits      chan struct{} // gets a value, if somebody waits for one, when a worker reports a commit
 	inputsDue    atomic.Int64  // no input from this number on has been written
@@ -133,6 +143,7 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	ctx, fail := context.WithCancelCause(ctx)
 	defer fail(nil)
 	r := &run{cfg: cfg, c: c, fail: fail, commits: make(chan struct{}), report: newReport(cfg, c.Spec()), output: newTally(cfg), workers: make([]*process, cfg.workers())}
+	r.handOffs.pending = make(map[string]pendingHandOff)
 	if cfg.Released != "" {
 		dir, err := os.MkdirTemp("", "ktxn-once-")
 		if err != nil {
@@ -185,6 +196,11 @@ func (r *run) process(ctx context.Context) error {
 		watchers.Go(func() { r.watchGaps(ctx) })
 	}
 	defer r.killWorkers()
+	if r.cfg.HandOff {
+		if err := r.startCommitter(); err != nil {
+			return err
+		}
+	}
 	for n := range r.workers {
 		if err := r.startWorker(n); err != nil {
 			return err
@@ -209,6 +225,9 @@ func (r *run) process(ctx context.Context) error {
 	}
 	if r.cfg.NodeKills == 0 {
 		work.Go(func() error { return disturb(working, input) })
+	}
+	if r.cfg.HandOff {
+		work.Go(func() error { return r.disturbCommitter(working, input) })
 	}
 	if r.cfg.KillNodeEvery > 0 {
 		work.Go(func() error { return r.disturbNodes(working, input) })

@@ -12,24 +12,28 @@ import (
 )
 
 func TestEachInputIsCommittedOnceWhileWorkersAreKilledAndStopped(t *testing.T) {
-	prove(t, once.Config{Records: 30_000})
+	prove(t, once.Config{Duration: time.Minute, Records: 30_000})
+}
+
+func TestHandOffsCommitEachInputOnceWhileWorkersAndTheCommitterFail(t *testing.T) {
+	prove(t, once.Config{HandOff: true, Duration: 15 * time.Second, Records: 10_000})
 }
 
 func TestLoopsCommitEachInputOnceWhileWorkersHandlersAndBrokersFail(t *testing.T) {
 	for _, group := range []once.Group{once.Cooperative, once.Share} {
 		t.Run(string(group), func(t *testing.T) {
 			t.Parallel()
-			prove(t, once.Config{Loop: group, Table: group != once.Share, Records: 15_000, KillNodeEvery: 45 * time.Second})
+			prove(t, once.Config{Duration: time.Minute, Loop: group, Table: group != once.Share, Records: 15_000, KillNodeEvery: 45 * time.Second})
 		})
 	}
 }
 
-// prove does a run of a minute on one node.
+// prove does a run on one node.
 func prove(t *testing.T, cfg once.Config) {
 	if cfg.Loop != once.Cooperative {
 		kafkatest.Needs(t, kafkatest.ShareGroups)
 	}
-	cfg.Duration, cfg.Seed, cfg.Log = time.Minute, testkit.Seed(t), t.Logf
+	cfg.Seed, cfg.Log = testkit.Seed(t), t.Logf
 	report, err := once.Run(t.Context(), kafkatest.Own(t, once.Spec(kafkatest.Latest().Version, 1)), cfg)
 	t.Log(report)
 	require.NoError(t, err)

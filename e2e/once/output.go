@@ -133,6 +133,9 @@ func (r *run) countOutput(ctx context.Context) error {
 		for _, rec := range recs {
 			values = append(values, string(rec.Value))
 		}
+		if r.cfg.HandOff {
+			r.report.WrongVerdicts = r.handOffs.wrongVerdicts(recs)
+		}
 		return values, err
 	})
 	if err != nil || !r.cfg.Java {

@@ -9,9 +9,11 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/child"
 )
 
-// process is a worker's process, as the run sees it.
+// process is the process of a worker or of the committer, as the run sees it.
 type process struct {
 	child.Worker[event]
+	name         string // in the log
+	role         role
 	halted       chan string  // gets the value of a record that the halted worker holds
 	transactions atomic.Int64 // finished, with any outcome
 	producerID   atomic.Int64 // of the last transaction that has halted at betweenWrites
@@ -19,26 +21,43 @@ type process struct {
 
 // startWorker starts a new process for worker n. The run fails if the process does.
 func (r *run) startWorker(n int) error {
-	p := &process{halted: make(chan string, 1)}
+	p := &process{name: fmt.Sprint("worker ", n)}
 	j := job{Seeds: r.c.Seeds(), Worker: n, NoClaimLog: r.cfg.NoClaimLog, Loop: r.cfg.Loop, Records: r.cfg.Records, Concurrency: r.cfg.Concurrency, Gaps: r.cfg.Gaps, Table: r.cfg.Table, Bursts: r.cfg.Bursts > 0, HandlerTimeout: r.cfg.handlerTimeout()}
+	j.Role, j.AutoRenew = r.cfg.role(n), r.cfg.HandOff
 	if r.cfg.isReleased(n) {
 		p.Program, j.Concurrency = r.releasedWorker, 1
 	}
-	env, err := json.Marshal(j)
-	if err != nil {
-		return err
-	}
-	p.Env = jobEnv + "=" + string(env)
-	p.OnEvent = func(e event) { r.handleEvent(n, p, e) }
-	p.OnFailure = func(err error) { r.fail(fmt.Errorf("worker %d has failed: %w", n, err)) }
-	if err := p.Start(); err != nil {
+	if err := r.start(p, j); err != nil {
 		return err
 	}
 	r.workers[n] = p
 	return nil
 }
 
-func (r *run) handleEvent(n int, p *process, e event) {
+// startCommitter starts a new committer, and gives it the hand-offs that its predecessor has left.
+func (r *run) startCommitter() error {
+	p := &process{name: "the committer"}
+	if err := r.start(p, job{Seeds: r.c.Seeds(), Role: commitsHandOffs}); err != nil {
+		return err
+	}
+	r.committer = p
+	r.handOffs.setCommitter(p)
+	return nil
+}
+
+func (r *run) start(p *process, j job) error {
+	env, err := json.Marshal(j)
+	if err != nil {
+		return err
+	}
+	p.role, p.halted = j.Role, make(chan string, 1)
+	p.Env = jobEnv + "=" + string(env)
+	p.OnEvent = func(e event) { r.handleEvent(p, e) }
+	p.OnFailure = func(err error) { r.fail(fmt.Errorf("%s has failed: %w", p.name, err)) }
+	return p.Start()
+}
+
+func (r *run) handleEvent(p *process, e event) {
 	switch {
 	case e.HaltedWith != "":
 		p.halted <- e.HaltedWith
@@ -60,19 +79,33 @@ func (r *run) handleEvent(n int, p *process, e event) {
 		}
 		r.add(e.Counter, e.N)
 		r.update(func(p *Report) { p.HighestDelivery = max(p.HighestDelivery, e.Delivery) })
-		if e.Counter == committed || e.Counter == duplicates || e.Counter == failed {
+		switch e.Counter {
+		case committed, completed, closed, duplicates, failed:
 			p.transactions.Add(1)
 		}
 	}
+	switch {
+	case e.HandOff != nil && p.role == waitsAndCompletes:
+		r.handOffs.add(*e.HandOff, p)
+	case e.HandOff != nil:
+		r.handOffs.add(*e.HandOff, nil)
+	case e.HandOffEnd != nil:
+		r.handOffs.end(*e.HandOffEnd)
+	}
 	if e.Log != "" {
-		r.cfg.Log("worker %d: %s", n, e.Log)
+		r.cfg.Log("%s: %s", p.name, e.Log)
 	}
 }
 
 // haltAt tells the worker where to halt. With nowhere, a halted worker resumes.
 func (p *process) haltAt(at point) { p.Tell(string(at)) }
 
+// killWorkers kills the committer first. If it is frozen, the run may be blocked in sending it a worker's
+// hand-off, and that worker's Kill would wait for the send.
 func (r *run) killWorkers() {
+	if r.committer != nil {
+		r.committer.Kill()
+	}
 	for _, p := range r.workers {
 		if p != nil {
 			p.Kill()

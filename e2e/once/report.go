@@ -30,6 +30,18 @@ const (
 	// Under TV2, these show that transactions wrote to several leaders concurrently.
 	registrations Counter = "AddPartitionsToTxn requests"
 
+	// These need Config.HandOff. The kills and stops above are those of workers.
+	handOffs           Counter = "hand-offs"
+	completed          Counter = "hand-offs after which the worker called Complete"
+	closed             Counter = "hand-offs after which the worker closed its session"
+	committerCommits   Counter = "commits by the committer"
+	committerAborts    Counter = "aborts by the committer"
+	committerTooLate   Counter = "hand-offs that Kafka had aborted before the committer's call"
+	committerUnknown   Counter = "hand-offs whose outcome the committer did not learn"
+	committerKills     Counter = "kills of the committer"
+	committerStops     Counter = "stops of the committer beyond the lock"
+	committerLongStops Counter = "stops of the committer beyond the transaction timeout"
+
 	// Only loops have these.
 	longStops      Counter = "stops beyond the session timeout"
 	terms          Counter = "shutdowns by SIGTERM"
@@ -72,6 +84,7 @@ type Report struct {
 	HighestDelivery int32          // the highest delivery count of a record that a worker has processed
 	Overlap         int            // the most handler calls that a loop has run concurrently
 	Counts          []Count
+	WrongVerdicts   []string  // hand-offs whose reported end contradicts the output
 	Changelog       *Contents // with Config.Table
 	// Standstills has the times from the kill of a loop with an open transaction until a reader saw one
 	// of its records. Those that overlap with the fault of a node are in StandstillsWithNode.
@@ -115,6 +128,12 @@ func (r Report) required() []Counter {
 		counters = []Counter{committed}
 	case r.Config.Loop != "":
 		counters = []Counter{kills.at(inTransaction), kills.at(afterCommit), longStops.at(afterPoll), longStops.at(inTransaction), terms, outages, failedInOutage, failedByChance, failedAtPoison}
+	case r.Config.HandOff:
+		counters = []Counter{
+			handOffs, completed, closed, committerCommits, committerAborts, trims, duplicates, suppressed,
+			kills.at(afterHandOff), stops.at(afterHandOff),
+			committerKills.at(beforeCommit), committerKills.at(afterCommit), committerStops.at(beforeCommit),
+		}
 	case !r.Config.NoClaimLog:
 		counters = append(counters, trims, duplicates, suppressed)
 	}
@@ -169,6 +188,9 @@ func (r Report) check() error {
 	}
 	if c := r.Changelog; c != nil && len(c.Differences) > 0 {
 		errs = append(errs, fmt.Errorf("the table is wrong: %v; it has %s", c, strings.Join(c.Differences[:min(5, len(c.Differences))], ", ")))
+	}
+	if n := len(r.WrongVerdicts); n > 0 {
+		errs = append(errs, fmt.Errorf("the output contradicts %d verdicts on hand-offs: %s", n, strings.Join(r.WrongVerdicts[:min(5, n)], ", ")))
 	}
 	for _, f := range r.required() {
 		if r.Counters[f] == 0 {
@@ -238,9 +260,12 @@ func (r Report) String() string {
 		if r.Config.Concurrency > 1 {
 			fmt.Fprintf(&b, "  concurrent calls: up to %d, with a limit of %d\n", r.Overlap, r.Config.Concurrency)
 		}
-		if r.Config.Released != "" {
-			fmt.Fprintf(&b, "  released version: %s, in the workers with odd numbers\n", r.Config.Released)
-		}
+	}
+	if r.Config.HandOff {
+		fmt.Fprintf(&b, "hand-offs: transaction timeout %v, %d wrong verdicts\n", handOffTimeout, len(r.WrongVerdicts))
+	}
+	if r.Config.Released != "" {
+		fmt.Fprintf(&b, "  released version: %s, in the workers with odd numbers\n", r.Config.Released)
 	}
 	for _, f := range slices.Sorted(maps.Keys(r.Counters)) {
 		fmt.Fprintf(&b, "%8d %s\n", r.Counters[f], f)

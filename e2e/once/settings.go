@@ -121,7 +121,7 @@ func (c Config) groupSettings(version string) map[string]string {
 		return nil
 	}
 	settings := map[string]string{"share.auto.offset.reset": "earliest"}
-	if c.Loop == Share {
+	if c.Loop == Share || c.HandOff {
 		settings["share.isolation.level"] = "read_committed"
 	}
 	if hasGroupLimits(version) {

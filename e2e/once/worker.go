@@ -2,6 +2,7 @@ package once
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"time"
 
@@ -42,6 +43,9 @@ func copyRecords(ctx context.Context, j job, c *control) error {
 	if !j.NoClaimLog {
 		opts = append(opts, shareconsumer.ClaimLog(claimTopic))
 	}
+	if j.AutoRenew {
+		opts = append(opts, shareconsumer.AutoRenew())
+	}
 	consumer, err := shareconsumer.New(nc, group, opts...)
 	if err != nil {
 		return err
@@ -52,6 +56,9 @@ func copyRecords(ctx context.Context, j job, c *control) error {
 		err := w.useSession(ctx)
 		if isAlarm(err) {
 			return err
+		}
+		if errors.Is(err, errSessionHandedOff) {
+			continue
 		}
 		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return nil
@@ -72,15 +79,24 @@ func (w *worker) close(closeClient func(context.Context) error) {
 	}
 }
 
-// useSession runs transactions in a new session, and returns the error that stopped it.
-func (w *worker) useSession(ctx context.Context) error {
+func (w *worker) newSession() (*txnsession.Session, error) {
+	id := transactionalID(w.job.Worker)
+	if w.job.Role != commitsItself {
+		// Initialize with an earlier session's ID would abort the transaction that it has handed off.
+		return txnsession.New(w.nc, id+"-"+rand.Text(), txnsession.TransactionTimeout(handOffTimeout))
+	}
 	// With claims, the default timeout becomes that of the locks, and a stop aborts the open
 	// transaction. Every other worker has a longer one, and commits after its locks have expired.
 	var opts []txnsession.Opt
 	if w.job.Worker%2 == 1 {
 		opts = append(opts, txnsession.TransactionTimeout(5*lock))
 	}
-	s, err := txnsession.New(w.nc, transactionalID(w.job.Worker), opts...)
+	return txnsession.New(w.nc, id, opts...)
+}
+
+// useSession runs transactions in a new session, and returns the error that stopped it.
+func (w *worker) useSession(ctx context.Context) error {
+	s, err := w.newSession()
 	if err != nil {
 		return err
 	}
@@ -100,6 +116,9 @@ func (w *worker) useSession(ctx context.Context) error {
 		}
 		err = w.transact(ctx, s, out, recs)
 		w.reportTransaction(recs, err)
+		if err == nil && w.job.Role == closesSession {
+			return errSessionHandedOff
+		}
 		if err != nil && !isAlarm(err) {
 			err = endFailed(ctx, s)
 		}
@@ -134,8 +153,34 @@ func (w *worker) poll(ctx context.Context) ([]*shareconsumer.Record, error) {
 }
 
 // transact copies records in one transaction. If it fails before they are part of the transaction,
-// they are redelivered when their locks expire.
+// they are redelivered when their locks expire. With AutoRenew they never would, so it releases them.
 func (w *worker) transact(ctx context.Context, s *txnsession.Session, out *producer.Producer, recs []*shareconsumer.Record) error {
+	h := handOff{ID: rand.Text(), Records: len(recs)}
+	var headers []kgo.RecordHeader
+	if w.job.Role != commitsItself {
+		headers = []kgo.RecordHeader{{Key: handOffHeader, Value: []byte(h.ID)}}
+	}
+	if err := w.write(ctx, s, out, recs, headers); err != nil {
+		if w.job.AutoRenew {
+			w.consumer.MarkAcks(kgo.AckRelease, recs...)
+		}
+		return err
+	}
+	if w.job.Role != commitsItself {
+		return w.handOff(ctx, s, h, recs[0].Record)
+	}
+	if err := s.Commit(ctx); err != nil {
+		return err
+	}
+	w.control.report(event{Counter: committedByThisVersion, N: len(recs)})
+	if w.job.NoClaimLog {
+		w.consumer.MarkAcks(kgo.AckAccept, recs...)
+	}
+	return nil
+}
+
+// write begins a transaction, and adds the copies of records and their acknowledgements.
+func (w *worker) write(ctx context.Context, s *txnsession.Session, out *producer.Producer, recs []*shareconsumer.Record, headers []kgo.RecordHeader) error {
 	reach := func(at point) { w.control.reach(at, recs[0].Record) }
 	reach(afterPoll)
 	if err := s.Begin(ctx); err != nil {
@@ -143,7 +188,7 @@ func (w *worker) transact(ctx context.Context, s *txnsession.Session, out *produ
 	}
 	copies := make([]*kgo.Record, len(recs))
 	for i, r := range recs {
-		copies[i] = &kgo.Record{Value: r.Value}
+		copies[i] = &kgo.Record{Value: r.Value, Headers: headers}
 	}
 	if err := out.ProduceSync(ctx, copies...).FirstErr(); err != nil {
 		return err
@@ -162,16 +207,8 @@ func (w *worker) transact(ctx context.Context, s *txnsession.Session, out *produ
 			return err
 		}
 	}
-	if _, err := s.Enlist(&inCommit{reach, beforeCommit}, txnsession.PhaseVerify); err != nil {
-		return err
-	}
-	if err := s.Commit(ctx); err != nil {
-		return err
-	}
-	if w.job.NoClaimLog {
-		w.consumer.MarkAcks(kgo.AckAccept, recs...)
-	}
-	return nil
+	_, err := s.Enlist(&inCommit{reach, beforeCommit}, txnsession.PhaseVerify)
+	return err
 }
 
 // endFailed makes the session ready again after a transaction has failed.
@@ -184,8 +221,13 @@ func endFailed(ctx context.Context, s *txnsession.Session) error {
 
 func (w *worker) reportTransaction(recs []*shareconsumer.Record, err error) {
 	e := event{Counter: committed, N: 1}
-	if err != nil {
+	switch {
+	case err != nil:
 		e.Counter, e.Log = failed, err.Error()
+	case w.job.Role == waitsAndCompletes:
+		e.Counter = completed
+	case w.job.Role == closesSession:
+		e.Counter = closed
 	}
 	if errors.Is(err, shareconsumer.ErrDuplicate) {
 		e.Counter = duplicates
@@ -196,7 +238,7 @@ func (w *worker) reportTransaction(recs []*shareconsumer.Record, err error) {
 	w.control.report(e)
 }
 
-// inCommit is a participant that lets a worker halt inside Commit.
+// inCommit is a participant that lets a worker halt inside Commit, Prepare and Complete.
 type inCommit struct {
 	reach   func(point)
 	flushAt point
