@@ -37,9 +37,10 @@
 // After an error, three functions tell you what has happened:
 //
 //   - [IsNotCommitted]: the transaction is not committed, and never will be.
-//   - [IsOutcomeUnknown]: the request got no conclusive response. Unless the
-//     error is also fatal, call Commit again; it cannot commit twice.
-//   - [NeverSent]: no byte of the request left the process.
+//   - [IsOutcomeUnknown]: the request got no conclusive response. While the
+//     session is in StateCommitting, call Commit again; it cannot commit twice.
+//   - [NeverSent]: this call sent nothing. An earlier one may have committed the
+//     transaction, and a retry does not help if the session has rejected the call.
 //
 // Three more tell you how to continue:
 //

@@ -37,15 +37,20 @@ type HookCommit interface {
 // StateCommitting.
 //
 //   - nil: committed. You may call Begin again.
-//   - [IsNotCommitted]: the transaction is not committed and never will be. The session
-//     is in StateAbortableError (call Abort or Initialize, then Begin) or, if it was
-//     fenced, in StateFatalError.
-//   - [NeverSent] alone: ctx was canceled during the flush or before the request was sent.
-//     The session is still in StateInTransaction but accepts no more work. Call
-//     Commit again, or Abort.
-//   - [IsOutcomeUnknown], every other error: the session stays in
-//     StateCommitting. Call Commit again (the request is idempotent), or
-//     Outcome. Abort and Begin are rejected. Stop retrying after [ErrOutcomeLost].
+//   - [IsNotCommitted]: the transaction is not committed and never will be. Call Abort
+//     or Initialize, then Begin, unless the error is [IsFatal] or the session was resumed.
+//   - [IsOutcomeUnknown]: the transaction may be committed. If the session is in
+//     StateCommitting, call Commit again (the request is idempotent); Abort and Begin
+//     are rejected. After [IsFatal] or [ErrClosed], call Outcome instead. Stop retrying
+//     after [ErrOutcomeLost].
+//   - [NeverSent] alone, with [ErrState] or [ErrClosed]: the call was rejected, and an
+//     immediate retry fails in the same way. An earlier Commit may have succeeded, so
+//     call Outcome before you redo the work.
+//   - [NeverSent] alone, with ctx's error: ctx was done before the request was sent.
+//     The transaction is still open but accepts no more work. Call Commit again with
+//     a new context, or Abort.
+//
+// The [errors reference] lists the predicates for each state.
 //
 // ctx limits how long Commit waits and retries, not the transaction. A transaction
 // without any work is committed without a request.
@@ -57,6 +62,8 @@ type HookCommit interface {
 // result of the first. Suppose the second call's context is canceled, and the first call
 // then ends the transaction. Nothing is left to commit, so a further Commit is rejected.
 // Call [Session.Outcome] to learn the result.
+//
+// [errors reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/errors.md
 func (s *Session) Commit(ctx context.Context) error {
 	began := time.Now()
 	err := s.end(ctx, "commit", statemachine.CallCommit, true)
@@ -69,11 +76,18 @@ func (s *Session) Commit(ctx context.Context) error {
 // StatePrepared, StateAbortableError and, to resolve an earlier Abort,
 // StateAborting. It is rejected while a commit is unresolved.
 //
-// Every error is [IsNotCommitted]: nothing of the transaction will become
-// visible. The exception is a prepared transaction, which another process may
-// commit. If the error is also [IsOutcomeUnknown], call Abort again. ctx limits
-// the wait. If it is canceled before the request is sent, the session is in
-// StateAbortableError, because the participants may have dropped work.
+// Redo the work only if Abort returns nil or an error that is [IsNotCommitted]. After
+// any other error, the transaction's records may be or become visible. For example, Abort
+// does not stop a Commit that is running or got no response, and another process may
+// commit a prepared transaction.
+//
+// After [IsOutcomeUnknown], call Abort again if the session is in StateAborting. In
+// StateCommitting, call Commit to learn the outcome. After [IsFatal] or [ErrClosed],
+// call Outcome.
+//
+// ctx limits the wait. If it is canceled before the request is sent, the session is in
+// StateAbortableError, because the participants may have dropped work. A prepared
+// transaction has no work to drop, and stays in StatePrepared.
 //
 // On Kafka 3.0 to 3.6, if a write has got no response, Abort bumps the epoch instead of
 // sending EndTxn, so that the write cannot arrive later. It then also waits for the markers.

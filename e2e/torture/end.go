@@ -48,7 +48,8 @@ func (w *worker) commit(ctx context.Context, t *txn) {
 	}
 }
 
-// abort calls Abort once. Whatever it returns, no record will be visible. ready handles any
+// abort calls Abort once, for a transaction that is not prepared and has no unresolved commit.
+// No record of such a transaction will be visible, whatever Abort returns. ready handles any
 // further recovery.
 func (w *worker) abort(ctx context.Context, t *txn) {
 	if err := w.call(ctx, "Abort", w.s.Abort); err != nil && !txnsession.IsNotCommitted(err) {

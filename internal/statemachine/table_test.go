@@ -242,7 +242,7 @@ func renderStates() string {
 		}
 		fmt.Fprintf(&b, "| `%s` | %s | %s |\n", s, meaning[s], strings.Join(names, ", "))
 	}
-	b.WriteString("\nAny other call sends nothing and returns an error (`ErrState`) that names the calls above. " +
+	b.WriteString("\nAny other call sends nothing and returns an error that names the calls above: `ErrClosed` in `closed`, and otherwise `ErrState`. " +
 		"The table is for an ordinary session. The exceptions are:\n\n" +
 		"- After a Begin that failed while it reinitialized the session, Begin is also allowed in `uninitialized`, and tries again.\n" +
 		"- After an Abort that failed before it sent its request, Begin is also allowed in `in_transaction`, `prepared` and `abortable_error`, unless Commit or Prepare has followed. " +
