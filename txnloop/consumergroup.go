@@ -26,6 +26,9 @@ import (
 // records, or at kgo.ConsumeStartOffset, and commits that position before it fetches. If a process is
 // killed, others take over its partitions after kgo.SessionTimeout.
 //
+// Without kgo.ConsumeStartOffset, a kgo.ConsumeResetOffset also sets the start. To end Run if retention
+// deletes unread records, pass kgo.NoResetOffset().AtStart() to it: a plain NoResetOffset starts at the end.
+//
 // Each member has a kgo client with the netclient's settings and hooks, and with opts: balancers,
 // timeouts, OnPartitions callbacks, kgo.ConsumeRegex and so on. Five defaults differ from kgo's:
 //

@@ -32,6 +32,9 @@ func (c *Config) ReadOpts() error {
 	if err != nil {
 		return err
 	}
+	if err := c.checkImpliedEnd(start); err != nil {
+		return err
+	}
 	if c.AdjustOffsets != nil { // it may return any offset
 		return kgocompat.CheckAllOffsets()
 	}

@@ -34,6 +34,8 @@ type Config struct {
 	Callbacks
 	settings // set by ReadOpts
 
+	impliedEnd *impliedEnd // set by ReadOpts, or nil
+
 	Client *netclient.Client
 	Group  string
 	// Topics has the names of the input topics, or regular expressions if IsRegex is set.
