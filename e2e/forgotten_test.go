@@ -2,6 +2,8 @@ package e2e_test
 
 import (
 	"context"
+	"fmt"
+	"os"
 	"slices"
 	"testing"
 	"time"
@@ -22,10 +24,7 @@ import (
 // hold up consumers, and then take the outcome of the ID's next transaction.
 func TestTransactionEndsInThePartitionsThatItsCoordinatorForgets(t *testing.T) {
 	kafkatest.Needs(t, kafkatest.TV2)
-	spec := kafkatest.ThreeNodes()
-	spec.Overrides = "transaction.state.log.num.partitions=1\noffsets.topic.num.partitions=1\n" +
-		"replica.lag.time.max.ms=300000\nreplication.quota.window.num=300"
-	c := kafkatest.Own(t, spec)
+	c := startForgetfulCluster(t, 5*time.Minute)
 
 	t.Run("commit", func(t *testing.T) {
 		k := newForgetfulKit(t, c)
@@ -68,10 +67,60 @@ func TestTransactionEndsInThePartitionsThatItsCoordinatorForgets(t *testing.T) {
 	})
 }
 
+// A session does not repeat the adds of a prepared transaction, so only the operator's pause protects it.
+func TestAdvisedPauseBetweenCoordinatorMovesKeepsATransactionWhole(t *testing.T) {
+	const (
+		advice         = "Between two moves of a coordinator, wait a minute, and until no replica lags."
+		pause          = time.Minute
+		defaultLagTime = 30 * time.Second
+	)
+	kafkatest.Needs(t, kafkatest.TV2)
+	page, err := os.ReadFile("../docs/lost-markers.md")
+	require.NoError(t, err)
+	require.Contains(t, string(page), advice)
+
+	k := newForgetfulKit(t, startForgetfulCluster(t, defaultLagTime))
+	s := k.ready(k.Client(), txnsession.TransactionTimeout(10*time.Minute))
+	p := k.producer(s)
+	k.open(s, p, "remembered")
+	add := k.interruptNextAdd(func(ctx context.Context) error {
+		p.Produce(ctx, record(1, "forgotten"), nil)
+		_, err := s.Prepare(ctx)
+		return err
+	})
+	require.NoError(t, <-add.result)
+	require.Equal(t, add.logSizeBefore, k.stateLogSize(laggingNode), "the lagging node must lack the add")
+
+	// The node stays behind until its quota is raised, so the rest of the pause changes nothing once the lag shows.
+	showsLag := pollUntil(k.Within(pause), func() bool { return !k.isInSync(laggingNode) }) == nil
+	if showsLag {
+		k.setReplicationQuota(unlimitedQuota)
+		k.until("no replica lags", func() bool { return k.isInSync(laggingNode) })
+	}
+	k.moveCoordinator(laggingNode)
+	k.setReplicationQuota(unlimitedQuota)
+
+	require.NoError(t, s.Commit(k.Ctx()))
+	require.NoError(t, s.Begin(k.Ctx()))
+	require.NoError(t, p.ProduceSync(k.Ctx(), record(1, "aborted")).FirstErr())
+	require.NoError(t, s.Abort(k.Ctx()))
+	require.ElementsMatch(t, []string{"remembered", "forgotten"}, testkit.Values(k.Committed()))
+}
+
 const (
-	stateTopic  = "__transaction_state"
-	laggingNode = 3
+	stateTopic     = "__transaction_state"
+	laggingNode    = 3
+	unlimitedQuota = "1000000000000"
 )
+
+// startForgetfulCluster starts three nodes with one transaction coordinator, and lagTime as replica.lag.time.max.ms.
+func startForgetfulCluster(t *testing.T, lagTime time.Duration) *kafkatest.Cluster {
+	t.Helper()
+	spec := kafkatest.ThreeNodes()
+	spec.Overrides = "transaction.state.log.num.partitions=1\noffsets.topic.num.partitions=1\n" +
+		fmt.Sprintf("replica.lag.time.max.ms=%d\nreplication.quota.window.num=300", lagTime.Milliseconds())
+	return kafkatest.Own(t, spec)
+}
 
 // forgetfulKit is a kit on three nodes, with one transaction coordinator that it can make forget an add.
 type forgetfulKit struct {
@@ -94,6 +143,25 @@ func newForgetfulKit(t *testing.T, c *kafkatest.Cluster) *forgetfulKit {
 // Meanwhile the coordinator moves from node 1 to node 2, and on to the lagging node.
 func (k *forgetfulKit) forgetNextAdd(work func(context.Context) error) {
 	k.Helper()
+	add := k.interruptNextAdd(work)
+	k.until("node 2 has logged the transaction's next step", func() bool { return k.stateLogSize(2) > add.logSizeAfter })
+	require.Equal(k, add.logSizeBefore, k.stateLogSize(laggingNode), "the lagging node must lack the add")
+
+	k.moveCoordinator(laggingNode)
+	k.setReplicationQuota(unlimitedQuota)
+	require.NoError(k, <-add.result)
+}
+
+// interruptedAdd is an add that node 2 has confirmed, although the lagging node has not copied it.
+type interruptedAdd struct {
+	logSizeBefore, logSizeAfter int64        // the size of the coordinator's log without and with the add
+	result                      <-chan error // of the work that has caused the add
+}
+
+// interruptNextAdd starts work, which must write the record "forgotten" to a new partition. It moves the coordinator
+// from node 1 to node 2 during the add, and returns when the record is written.
+func (k *forgetfulKit) interruptNextAdd(work func(context.Context) error) interruptedAdd {
+	k.Helper()
 	k.until("the coordinator is idle", func() bool {
 		ending, err := k.admin.ListTransactions(k.Ctx(), nil, []string{"PrepareCommit", "PrepareAbort"})
 		return err == nil && len(ending) == 0
@@ -114,12 +182,17 @@ func (k *forgetfulKit) forgetNextAdd(work func(context.Context) error) {
 		require.NoError(k, err)
 		return slices.Contains(testkit.Values(all), "forgotten")
 	})
-	k.until("node 2 has logged the transaction's next step", func() bool { return k.stateLogSize(2) > withAdd })
-	require.Equal(k, replicated, k.stateLogSize(laggingNode), "the lagging node must lack the add")
+	return interruptedAdd{logSizeBefore: replicated, logSizeAfter: withAdd, result: done}
+}
 
-	k.moveCoordinator(laggingNode)
-	k.setReplicationQuota("1000000000000")
-	require.NoError(k, <-done)
+// isInSync reports whether the cluster lists a node as an in-sync replica of the coordinator's log.
+func (k *forgetfulKit) isInSync(node int32) bool {
+	k.Helper()
+	req := kmsg.NewPtrMetadataRequest() // kadm would return cached metadata
+	req.Topics = []kmsg.MetadataRequestTopic{{Topic: kmsg.StringPtr(stateTopic)}}
+	resp, err := req.RequestWith(k.Ctx(), k.plain)
+	require.NoError(k, err)
+	return slices.Contains(resp.Topics[0].Partitions[0].ISR, node)
 }
 
 // exhaustReplicationQuota keeps the lagging node from copying the coordinator's log once that log has a new leader.

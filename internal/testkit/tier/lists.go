@@ -97,6 +97,12 @@ var longWaits = list{
 	"txntest":                  {"TestFetchOverQuota"},
 }
 
+// longServerWaits run only in the All tier. A test belongs here if it waits for one of a real server's default timers,
+// and checks advice to operators rather than code that a change could break.
+var longServerWaits = list{
+	"e2e": {"TestAdvisedPauseBetweenCoordinatorMovesKeepsATransactionWhole"},
+}
+
 // isListed reports whether l has the function of a test or subtest of this package.
 func isListed(l list, name string) bool {
 	function, _, _ := strings.Cut(name, "/")

@@ -6,7 +6,7 @@
 //	Gate      ./test -gate   all but the third backend   no              a tenth  a sample
 //	All       ./test -all    every one                   yes             all      complete
 //
-// Short also leaves out the few tests that wait long on the real clock.
+// Short also leaves out the few tests that wait long on the real clock. Only All has those that wait long for a server.
 //
 // Gate and All have the race detector. .ci/run runs Standard and Gate, and the nightly run All. Plain go test
 // is Standard, unless it has -short or KTXN_TIER is "gate" or "all".
@@ -84,6 +84,8 @@ func NeedsServer(tb testing.TB) {
 		tb.Skip("needs a server: run ./test -all, or name the test with -run")
 	case servers == twoBackends && strings.Contains(tb.Name()+"/", "/"+thirdBackend):
 		tb.Skip("repeats a test on the third backend: run ./test -all")
+	case servers == twoBackends && isListed(longServerWaits, tb.Name()):
+		tb.Skip("waits long for a server: run ./test -all, or name the test with -run")
 	}
 }
 

@@ -83,6 +83,18 @@ func TestWhatEachTierRuns(t *testing.T) {
 	}
 }
 
+func TestOnlyTheAllTierWaitsLongForAServer(t *testing.T) {
+	const here = "internal/testkit/tier"
+	longServerWaits[here] = []string{"TestServerWait"}
+	t.Cleanup(func() { delete(longServerWaits, here) })
+	setFlag(t, "test.short", "false")
+	setFlag(t, "test.run", "")
+	for tier, want := range map[string]string{"": "skip", "gate": "skip", "all": "run"} {
+		t.Setenv(env, tier)
+		assert.Equal(t, want, resultOf(t, NeedsServer, "TestServerWait"), "tier %q", tier)
+	}
+}
+
 func TestUnknownTierRunsNothing(t *testing.T) {
 	t.Setenv(env, "al")
 	setFlag(t, "test.short", "false")
@@ -92,7 +104,7 @@ func TestUnknownTierRunsNothing(t *testing.T) {
 
 // After a test is renamed, its feature would silently lose the real broker.
 func TestListedTestsExist(t *testing.T) {
-	for _, l := range []list{mainFeatures, longScenarios, longWaits} {
+	for _, l := range []list{mainFeatures, longScenarios, longWaits, longServerWaits} {
 		require.NotEmpty(t, l)
 		for dir, functions := range l {
 			files, err := filepath.Glob(filepath.Join("../../..", dir, "*_test.go"))
