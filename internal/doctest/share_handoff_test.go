@@ -132,24 +132,22 @@ func (e *env) handOffAndCommit(db store, name string, delay time.Duration) {
 }
 
 func TestHandOffWorkerSurvivesAKill(t *testing.T) {
+	inProduce := txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Action: txntest.CutAfter, Times: -1}
+	whilePoolWaits := txntest.Fault{Key: int16(kmsg.DescribeTransactions), Node: txntest.AnyNode, Action: txntest.Delay, Delay: time.Millisecond, Times: -1}
 	for name, c := range map[string]struct {
-		stuckAt   kmsg.Key
+		killed    txntest.Fault
 		saved     int
 		successor string
 	}{
-		"before Save":                 {kmsg.Produce, 0, "biller-a"},
-		"after Save":                  {kmsg.DescribeTransactions, 1, "biller-a"},
-		"after Save, without restart": {kmsg.DescribeTransactions, 1, "biller-b"},
+		"before Save":                 {inProduce, 0, "biller-a"},
+		"after Save":                  {whilePoolWaits, 1, "biller-a"},
+		"after Save, without restart": {whilePoolWaits, 1, "biller-b"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(t *testing.T, e *env) {
 				db := new(sharedStore)
 				e.write("tea")
-				stuck := txntest.Fault{Key: int16(c.stuckAt), Node: txntest.AnyNode, Action: txntest.CutAfter, Times: -1}
-				if c.stuckAt == kmsg.DescribeTransactions {
-					stuck.Action = txntest.Delay // only counts the pool's queries for the prepared transaction
-				}
-				e.killAt(e.cluster.Inject(stuck), handOffWorker(db, "biller-a"))
+				e.killAt(e.cluster.Inject(c.killed), handOffWorker(db, "biller-a"))
 				require.Len(t, db.texts.pending, c.saved)
 				e.requireCommitted("bills")
 				e.write("cake")
