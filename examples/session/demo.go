@@ -21,20 +21,18 @@ import (
 
 const (
 	orderCount = 3 * batchSize
-	invoice    = "invoice 1"
 	savedFile  = "prepared" // stands in for a database
 )
 
-// demo runs the application code. The first worker and the writer run in child processes, which
-// are killed as by kill -9. The successor and the committer run in the parent process.
+// demo runs the application code. The first worker runs in a child process, which is killed as by
+// kill -9. The committer and the successor run in the parent process.
 type demo struct {
-	cluster  *examplekit.Cluster
-	nc       *netclient.Client
-	out      io.Writer
-	prefix   string // of the topics, the group and the transactional IDs
-	dir      string // has savedFile
-	worker   worker
-	invoices string // the writer's topic
+	cluster *examplekit.Cluster
+	nc      *netclient.Client
+	out     io.Writer
+	prefix  string // of the topics, the group and the transactional IDs
+	dir     string // has savedFile
+	worker  worker
 }
 
 func openDemo(ctx context.Context, brokers, prefix, dir string, out io.Writer) (*demo, error) {
@@ -51,7 +49,7 @@ func openDemo(ctx context.Context, brokers, prefix, dir string, out io.Writer) (
 		id: prefix + "-worker", group: prefix + "-shipping",
 		orders: prefix + "-orders", shipments: prefix + "-shipments", claims: prefix + "-claims",
 	}
-	return &demo{cluster: cluster, nc: nc, out: out, prefix: prefix, dir: dir, worker: w, invoices: prefix + "-invoices"}, nil
+	return &demo{cluster: cluster, nc: nc, out: out, prefix: prefix, dir: dir, worker: w}, nil
 }
 
 func (d *demo) close() {
@@ -59,47 +57,36 @@ func (d *demo) close() {
 	d.cluster.Close()
 }
 
-func (d *demo) showSharedSession(ctx context.Context) error {
-	fmt.Fprintln(d.out, "1. A share consumer and a producer share one session.")
-	want, err := d.placeOrders(ctx)
+func (d *demo) show(ctx context.Context) error {
+	shipments, err := d.placeOrders(ctx)
 	if err != nil {
 		return err
 	}
-	if err := d.runUntilKilled(ctx, "worker"); err != nil {
-		return err
-	}
-	if err := d.runSuccessor(ctx); err != nil {
-		return err
-	}
-	aborted, err := d.verify(ctx, d.worker.shipments, want...)
-	if err != nil {
-		return err
-	}
-	d.sayf("proof: each of the %d orders has exactly one shipment; %d more were written and aborted", orderCount, aborted)
-	return nil
-}
 
-func (d *demo) showResume(ctx context.Context) error {
-	fmt.Fprintln(d.out, "2. One process prepares a transaction, and another resumes it.")
-	if err := d.runUntilKilled(ctx, "writer"); err != nil {
+	fmt.Fprintln(d.out, "1. A worker's share consumer and producer share one transaction.")
+	if err := d.runUntilKilled(ctx); err != nil {
 		return err
 	}
-	if _, err := d.verify(ctx, d.invoices); err != nil {
+	if err := d.verify(ctx, d.worker.shipments); err != nil {
 		return err
 	}
-	d.sayf("read_committed consumers see no invoice yet")
-	saved, err := os.ReadFile(filepath.Join(d.dir, savedFile))
+	d.sayf("read_committed consumers see no shipment yet")
+
+	fmt.Fprintln(d.out, "2. A committer in another process resumes the transaction.")
+	shipped, err := d.commitSaved(ctx)
 	if err != nil {
 		return err
 	}
-	if err := commit(ctx, d.nc, string(saved)); err != nil {
+	d.sayf("it committed, and consumers now see %d shipments", shipped)
+
+	fmt.Fprintln(d.out, "3. Kafka redelivers the dead worker's orders to its successor.")
+	if err := d.runSuccessor(ctx, shipped); err != nil {
 		return err
 	}
-	d.sayf("the committer resumed the saved transaction and committed it")
-	if _, err := d.verify(ctx, d.invoices, invoice); err != nil {
+	if err := d.verify(ctx, d.worker.shipments, shipments...); err != nil {
 		return err
 	}
-	d.sayf("proof: the invoice is visible exactly once")
+	fmt.Fprintf(d.out, "Proof: each of the %d orders has exactly one shipment.\n", orderCount)
 	return nil
 }
 
@@ -119,86 +106,90 @@ func (d *demo) placeOrders(ctx context.Context) (shipments []string, _ error) {
 }
 
 // runUntilKilled runs childMain in a new process.
-func (d *demo) runUntilKilled(ctx context.Context, role string) error {
-	killed, err := child.Run(ctx, d.out, role, d.cluster.Brokers(), d.prefix, d.dir)
+func (d *demo) runUntilKilled(ctx context.Context) error {
+	killed, err := child.Run(ctx, d.out, d.cluster.Brokers(), d.prefix, d.dir)
 	if err == nil && !killed {
-		return fmt.Errorf("the %s exited without being killed", role)
+		return errors.New("worker 1 exited without being killed")
 	}
 	return err
 }
 
-func childMain(ctx context.Context, role, brokers, prefix, dir string) error {
+// childMain runs a worker that is killed as soon as it has saved its first prepared transaction.
+func childMain(ctx context.Context, brokers, prefix, dir string) error {
 	log.SetOutput(os.Stdout) // the parent discards a killed child's stderr
 	d, err := openDemo(ctx, brokers, prefix, dir, os.Stdout)
 	if err != nil {
 		return err
 	}
 	defer d.close()
-	if role == "worker" {
-		return d.workAndDie(ctx)
-	}
-	return d.prepareAndDie(ctx)
-}
-
-// workAndDie kills the process in the worker's second transaction.
-func (d *demo) workAndDie(ctx context.Context) error {
-	hasCommitted := false
-	d.worker.afterCommit = func(orders []*shareconsumer.Record) {
-		d.sayf("worker 1 committed orders %s", numbers(orders))
-		hasCommitted = true
-	}
-	d.worker.beforeCommit = func(orders []*shareconsumer.Record) {
-		if hasCommitted {
-			d.sayf("worker 1 wrote shipments for orders %s, and was killed before the commit", numbers(orders))
-			child.Die()
+	d.worker.onSkip = func(shareconsumer.Range) {}
+	d.worker.handOff = func(_ context.Context, txn string, orders []*shareconsumer.Record) error {
+		if err := os.WriteFile(filepath.Join(d.dir, savedFile), []byte(txn), 0o600); err != nil {
+			return err
 		}
+		d.sayf("worker 1 acknowledged orders %s, wrote their shipments, and prepared the transaction", numbers(orders))
+		d.sayf("it saved the transaction as a line of text, and was killed")
+		child.Die()
+		return nil
 	}
 	return d.worker.run(ctx, d.nc)
 }
 
-// runSuccessor runs a worker with the same transactional ID until no order is left.
-func (d *demo) runSuccessor(ctx context.Context) error {
-	shipped, err := d.cluster.ReadCommitted(ctx, d.worker.shipments)
+// commitSaved commits the killed worker's transaction, and returns the number of visible shipments.
+func (d *demo) commitSaved(ctx context.Context) (shipped int, _ error) {
+	saved, err := os.ReadFile(filepath.Join(d.dir, savedFile))
 	if err != nil {
-		return err
+		return 0, err
 	}
-	left := orderCount - len(shipped)
+	if err := commit(ctx, d.nc, string(saved)); err != nil {
+		return 0, err
+	}
+	shipments, err := d.cluster.ReadResult(ctx, d.worker.shipments)
+	return len(shipments), err
+}
+
+// runSuccessor runs a worker with the same transactional ID until it has skipped or shipped each
+// order. It must skip as many as are shipped already.
+func (d *demo) runSuccessor(ctx context.Context, shipped int) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	d.worker.beforeCommit = func([]*shareconsumer.Record) {}
-	d.worker.afterCommit = func(orders []*shareconsumer.Record) {
-		d.sayf("worker 2 committed orders %s", numbers(orders))
-		left -= len(orders)
+	left, skipped := orderCount, 0
+	finish := func(orders int) {
+		left -= orders
 		if left <= 0 {
 			stop()
 		}
 	}
-	err = d.worker.run(ctx, d.nc)
+	d.worker.onSkip = func(r shareconsumer.Range) {
+		d.sayf("worker 2 skipped orders %d to %d, which are shipped already", r.First+1, r.Last+1) // order 1 has offset 0
+		n := int(r.Last - r.First + 1)
+		skipped += n
+		finish(n)
+	}
+	d.worker.handOff = func(ctx context.Context, txn string, orders []*shareconsumer.Record) error {
+		if err := commit(ctx, d.nc, txn); err != nil {
+			return err
+		}
+		d.sayf("worker 2 prepared orders %s, and the committer committed them", numbers(orders))
+		finish(len(orders))
+		return nil
+	}
+	err := d.worker.run(ctx, d.nc)
 	finished := left <= 0 && errors.Is(err, context.Canceled)
 	if !finished {
 		return fmt.Errorf("worker 2 stopped with %d orders left: %w", left, err)
 	}
+	if skipped != shipped {
+		return fmt.Errorf("worker 2 skipped %d orders, want %d", skipped, shipped)
+	}
 	return nil
 }
 
-func (d *demo) prepareAndDie(ctx context.Context) error {
-	r := &kgo.Record{Topic: d.invoices, Value: []byte(invoice)}
-	return prepare(ctx, d.nc, d.prefix+"-writer", r, func(txn string) error {
-		if err := os.WriteFile(filepath.Join(d.dir, savedFile), []byte(txn), 0o600); err != nil {
-			return err
-		}
-		d.sayf("the writer prepared a transaction with an invoice, saved it to a file, and was killed")
-		child.Die()
-		return nil
-	})
-}
-
-// verify checks that a topic has exactly these committed values, in any order. It returns the
-// number of the topic's other records, whose transactions are aborted or open.
-func (d *demo) verify(ctx context.Context, topic string, want ...string) (uncommitted int, _ error) {
+// verify checks that a topic has exactly these committed values, in any order.
+func (d *demo) verify(ctx context.Context, topic string, want ...string) error {
 	committed, err := d.cluster.ReadCommitted(ctx, topic)
 	if err != nil {
-		return 0, err
+		return err
 	}
 	var got []string
 	for _, r := range committed {
@@ -207,10 +198,9 @@ func (d *demo) verify(ctx context.Context, topic string, want ...string) (uncomm
 	slices.Sort(got)
 	want = slices.Sorted(slices.Values(want))
 	if !slices.Equal(got, want) {
-		return 0, fmt.Errorf("topic %s has the committed records %q, want %q", topic, got, want)
+		return fmt.Errorf("topic %s has the committed records %q, want %q", topic, got, want)
 	}
-	all, err := d.cluster.ReadUncommitted(ctx, topic)
-	return len(all) - len(committed), err
+	return nil
 }
 
 func (d *demo) sayf(format string, args ...any) {

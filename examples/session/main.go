@@ -1,14 +1,14 @@
-// Command session shows a transaction that a producer and a share consumer share, and one that
-// another process commits.
+// Command session shows a transaction that a share consumer and a producer share, and that another
+// process commits.
 //
 //	go run ./examples/session                          on an in-process cluster
 //	go run ./examples/session -brokers host:9092,...   on your cluster, Kafka 4.2 or later
 //
-// Read worker.go first. A worker polls orders, and acknowledges them in the transaction of their
-// shipments. Its process is killed before a commit, and a successor continues. In resume.go, a
-// writer prepares a transaction and is killed, and a committer resumes the transaction.
+// Read worker.go first. A worker polls orders, acknowledges them in the transaction of their
+// shipments, and prepares that transaction. Then its process is killed. The committer in resume.go
+// commits the transaction, and the worker's successor skips those orders and ships the others.
 //
-// Those two files contain the application code. demo.go kills the processes and verifies the
+// Those two files contain the application code. demo.go kills the worker and verifies the
 // result. This file creates topics with a random prefix, and deletes them at the end. The
 // in-process cluster has none of the unreleased KIPs, so the same code runs on both clusters.
 package main
@@ -36,7 +36,7 @@ func main() {
 	var err error
 	switch {
 	case child.IsChild():
-		err = childMain(ctx, flag.Arg(0), flag.Arg(1), flag.Arg(2), flag.Arg(3))
+		err = childMain(ctx, flag.Arg(0), flag.Arg(1), flag.Arg(2))
 	case flag.NArg() > 0:
 		err = fmt.Errorf("unexpected argument %q: brokers go in -brokers", flag.Arg(0))
 	default:
@@ -49,7 +49,7 @@ func main() {
 	}
 }
 
-// run runs both parts of the demo. It returns an error if their output is wrong.
+// run runs the demo. It returns an error if its output is wrong.
 func run(ctx context.Context, brokers string, out io.Writer) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*examplekit.Patience)
 	defer cancel()
@@ -75,7 +75,7 @@ func run(ctx context.Context, brokers string, out io.Writer) (err error) {
 		return err
 	}
 
-	topics := []string{d.worker.orders, d.worker.shipments, d.invoices}
+	topics := []string{d.worker.orders, d.worker.shipments}
 	if err := d.cluster.CreateTopics(ctx, 1, nil, topics...); err != nil {
 		return err
 	}
@@ -85,10 +85,7 @@ func run(ctx context.Context, brokers string, out io.Writer) (err error) {
 	}
 	defer func() { err = errors.Join(err, d.cluster.DeleteTopics(context.WithoutCancel(ctx), d.worker.claims)) }()
 
-	if err := d.showSharedSession(ctx); err != nil {
-		return err
-	}
-	return d.showResume(ctx)
+	return d.show(ctx)
 }
 
 // checkBrokers returns an error if the cluster cannot have a claim log.

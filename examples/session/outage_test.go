@@ -16,10 +16,13 @@ func TestBrokerOutageShipsEachOrderOnce(t *testing.T) {
 		Want:  map[string][]string{"shipments": {"shipment 1", "shipment 2"}},
 	}
 	scenario.RunWithBrokersDown(t, func(ctx context.Context, t *testing.T, e outage.Env) error {
-		ignore := func([]*shareconsumer.Record) {}
-		w := worker{
-			id: "worker", group: "shipping", orders: "orders", shipments: "shipments", claims: "claims",
-			beforeCommit: ignore, afterCommit: ignore,
+		w := worker{id: "worker", group: "shipping", orders: "orders", shipments: "shipments", claims: "claims"}
+		w.onSkip = func(shareconsumer.Range) {}
+		w.handOff = func(ctx context.Context, txn string, _ []*shareconsumer.Record) error {
+			if err := commit(ctx, e.Client, txn); err != nil {
+				t.Log("the committer failed:", err) // the worker learns the outcome from Complete
+			}
+			return nil
 		}
 		require.NoError(t, w.setUp(ctx, e.Client))
 		err := w.run(ctx, e.Client)

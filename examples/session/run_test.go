@@ -17,8 +17,9 @@ func requireProofs(t *testing.T, brokers string) (output string) {
 	var out strings.Builder
 	err := run(t.Context(), brokers, &out)
 	require.NoError(t, err, out.String())
-	require.Regexp(t, `each of the 9 orders has exactly one shipment; [1-9] more were written and aborted`, out.String())
-	require.Contains(t, out.String(), "the invoice is visible exactly once")
+	require.Regexp(t, `consumers now see [1-3] shipments`, out.String())
+	require.Contains(t, out.String(), "worker 2 skipped orders 1 to ")
+	require.Contains(t, out.String(), "each of the 9 orders has exactly one shipment")
 	return out.String()
 }
 
@@ -55,7 +56,7 @@ func TestVerifyRejectsMissingAndDuplicateRecords(t *testing.T) {
 	require.NoError(t, err)
 	defer d.close()
 	for copies := range 3 {
-		_, err := d.verify(t.Context(), "test-orders", strings.Fields("1 2 3 4 5 6 7 8 9")...)
+		err := d.verify(t.Context(), "test-orders", strings.Fields("1 2 3 4 5 6 7 8 9")...)
 		if copies == 1 {
 			require.NoError(t, err)
 		} else {

@@ -17,14 +17,17 @@ import (
 
 const batchSize = 3
 
-// worker writes exactly one shipment for each order.
+// worker writes exactly one shipment for each order, and leaves the commit to a committer.
 type worker struct {
 	id                        string // the transactional ID: unique per worker, stable across restarts
 	group                     string
 	orders, shipments, claims string // topics
 
-	// The demo narrates and kills the worker from these.
-	beforeCommit, afterCommit func(orders []*shareconsumer.Record)
+	// handOff passes a prepared transaction to the committer, and returns once that has tried to
+	// commit it. The committer needs only txn; the demo prints the orders.
+	handOff func(ctx context.Context, txn string, orders []*shareconsumer.Record) error
+	// onSkip is told of redelivered orders that are shipped already. They need no action.
+	onSkip func(shareconsumer.Range)
 }
 
 // setUp creates the claim log and configures the share group. Every process may repeat it.
@@ -44,22 +47,23 @@ func (w *worker) setUp(ctx context.Context, nc *netclient.Client) error {
 // run ships orders until ctx is done or an error stops it. A restart ships no order twice.
 func (w *worker) run(ctx context.Context, nc *netclient.Client) error {
 	consumer, err := shareconsumer.New(nc, w.group, shareconsumer.Topics(w.orders),
-		shareconsumer.ClaimLog(w.claims), shareconsumer.AutoRenew())
+		shareconsumer.ClaimLog(w.claims), shareconsumer.AutoRenew()) // keeps the orders locked for a slow committer
 	if err != nil {
 		return err
 	}
-	defer consumer.Close(ctx) // releases unfinished orders
-	session, err := txnsession.New(nc, w.id)
+	defer consumer.Close(ctx)                                                            // releases unfinished orders
+	session, err := txnsession.New(nc, w.id, txnsession.TransactionTimeout(time.Minute)) // includes the committer's time
 	if err != nil {
 		return err
 	}
-	defer session.Close(ctx)
+	defer session.Close(ctx) // leaves a prepared transaction open
 
 	out, err := producer.New(session, kgo.RecordDeliveryTimeout(10*time.Second)) // fails before the orders' locks expire
 	if err != nil {
 		return err
 	}
-	if err := session.Initialize(ctx); err != nil { // aborts a predecessor's open transaction
+	// This aborts a predecessor's open transaction, even a prepared one. Its orders are then redelivered.
+	if err := session.Initialize(ctx); err != nil {
 		return err
 	}
 
@@ -70,6 +74,9 @@ func (w *worker) run(ctx context.Context, nc *netclient.Client) error {
 		}
 		for _, e := range batch.Errs {
 			slog.Warn("unable to read a partition", "err", e)
+		}
+		for _, skipped := range batch.Skipped {
+			w.onSkip(skipped)
 		}
 		if len(batch.Records) == 0 {
 			continue
@@ -101,21 +108,28 @@ func (w *worker) ship(ctx context.Context, session *txnsession.Session, consumer
 		}
 		return errors.Join(err, abortErr)
 	}
-	out.ProduceSync(ctx, shipments...) // Commit reports a failure
-	w.beforeCommit(orders)
+	out.ProduceSync(ctx, shipments...) // Prepare reports a failure
 
-	switch err := session.Commit(ctx); { // the shipments and the acknowledgements, or neither
-	case txnsession.IsAbortable(err):
-		slog.Warn("commit failed", "err", err)
-		return abortAndBackOff(ctx, session) // the next Poll returns the orders again
-	case err != nil:
+	txn, err := session.Prepare(ctx) // from here on, any process can commit the shipments and the acknowledgements
+	if err != nil {
+		return abortOrFail(ctx, session, err)
+	}
+	if err := w.handOff(ctx, txn.String(), orders); err != nil {
 		return err
 	}
-	w.afterCommit(orders)
+	if _, err := session.Complete(ctx, txn); err != nil { // learns the outcome, and readies the session for Begin
+		return abortOrFail(ctx, session, err)
+	}
 	return nil
 }
 
-func abortAndBackOff(ctx context.Context, session *txnsession.Session) error {
+// abortOrFail returns err unless the session can recover from it. In that case it aborts the
+// transaction and backs off, and the next Poll returns the orders again.
+func abortOrFail(ctx context.Context, session *txnsession.Session, err error) error {
+	if !txnsession.IsAbortable(err) {
+		return err
+	}
+	slog.Warn("transaction failed", "err", err)
 	if err := session.Abort(ctx); err != nil {
 		return err
 	}
