@@ -14,6 +14,8 @@ func (g *shareGroup) check(bills map[string]int) {
 	for order := range g.orders {
 		g.checkFinishedOnce(g.deliveriesOf(order))
 	}
+	g.checkPreparedClaims()
+	g.seen.note("Prepare found that another member was first", slices.ContainsFunc(g.members, func(m *member) bool { return m.wasSecond }))
 	for _, m := range g.members {
 		g.checkCorrectMemberIsLeftAlone(m)
 		for _, d := range m.deliveries {
@@ -49,7 +51,7 @@ func (g *shareGroup) unfinishedOrders() []int {
 
 // isFinished reports whether the member takes the order to be done.
 func (d *delivery) isFinished() bool {
-	return d.isAckCommitted || d.mark == kgo.AckAccept || d.mark == kgo.AckReject
+	return d.isAckCommitted() || d.mark == kgo.AckAccept || d.mark == kgo.AckReject
 }
 
 // isForgotten reports whether the member has neither acknowledged the record nor seen an error about it.
@@ -67,6 +69,11 @@ func (d *delivery) mayHaveLostLock() bool {
 	return !isRenewed && d.left.After(d.lockExpires.Add(-time.Second))
 }
 
+// mayHaveLostMark reports whether the member may have died before it sent the mark.
+func (d *delivery) mayHaveLostMark() bool {
+	return d.mark != 0 && d.member.hasDied && d.member.closed.Sub(d.left) < settleDelay
+}
+
 // wasReported looks back a minute, because a warning is not repeated sooner.
 func (d *delivery) wasReported(message string, at time.Time) bool {
 	return hasLineBetween(d.member.log.containing(message), at.Add(-time.Minute), time.Now())
@@ -82,22 +89,23 @@ func (g *shareGroup) checkDropIsReported(order int) {
 	}
 }
 
-// checkFinishedOnce allows a repetition only with a mark, which is processed at least once, and after a lost lock.
+// checkFinishedOnce allows a repetition only with a mark, which is processed at least once, and after a lost lock or mark.
 func (g *shareGroup) checkFinishedOnce(ds []*delivery) {
 	g.seen.note("an order was delivered again", len(ds) > 1)
-	committed := slices.DeleteFunc(slices.Clone(ds), func(d *delivery) bool { return !d.isAckCommitted })
+	committed := slices.DeleteFunc(slices.Clone(ds), func(d *delivery) bool { return !d.isAckCommitted() })
 	if len(committed) > 1 {
 		g.Errorf("acknowledged in two committed transactions: %v", committed)
 	}
 	finished := slices.DeleteFunc(slices.Clone(ds), func(d *delivery) bool { return !d.isFinished() })
-	if len(finished) > 1 && !slices.ContainsFunc(finished, (*delivery).mayHaveLostLock) {
+	mayBeRepeated := func(d *delivery) bool { return d.mayHaveLostLock() || d.mayHaveLostMark() }
+	if len(finished) > 1 && !slices.ContainsFunc(finished, mayBeRepeated) {
 		g.Errorf("finished twice: %v", finished)
 	}
 }
 
 func (g *shareGroup) checkBill(d *delivery, visible int) {
 	want := 0
-	if d.isBilled {
+	if d.isBilled.Load() {
 		want = 1
 	}
 	if visible != want {
@@ -121,6 +129,9 @@ func (g *shareGroup) checkForgottenIsReported(d *delivery) {
 		return
 	}
 	if g.seen.note("a member closed before a report was due", m.closed.Sub(d.left) < g.reportDelay()) {
+		if m.hasDied { // it has not called Close
+			return
+		}
 		mayBeLockedAtClose := g.autoRenews || !m.closed.After(d.lockExpires)
 		mayBeInterruptedJob := mayBeLockedAtClose && slices.ContainsFunc(m.deliveries, (*delivery).wasAcknowledged)
 		isReported := d.wasReported(closeReleaseMessage, d.polled) || d.wasReported(expiredMessage, d.polled) || m.hasLogged(renewedMessage)
@@ -171,7 +182,10 @@ func (g *shareGroup) checkCorrectMemberIsLeftAlone(m *member) {
 	}
 	for _, message := range []string{expiredMessage, renewedMessage, closeReleaseMessage, noEffectMessage} {
 		for _, line := range m.log.containing(message) {
-			g.Errorf("false alarm: %s made no mistake, and logged %v", m.name, line)
+			isAfterDeath := m.hasDied && !line.At.Before(m.closed)
+			if !isAfterDeath {
+				g.Errorf("false alarm: %s made no mistake, and logged %v", m.name, line)
+			}
 		}
 	}
 }

@@ -26,6 +26,11 @@ func (b *biller) handle(ds []*delivery, job time.Duration) {
 		orders = append(orders, d.Record)
 		bills = append(bills, copyOf(b.bills[d.order]))
 	}
+	if b.handsOff && !b.oneIn(4) {
+		b.billAndHandOff(ds, orders, bills)
+		b.hasAcknowledged.Store(true)
+		return
+	}
 	if b.sometimes("defer a release", 2) {
 		defer b.member.consumer.MarkAcks(kgo.AckRelease, orders...)
 	}
@@ -47,7 +52,7 @@ func (b *biller) isInterruptedWithin(d time.Duration) bool {
 // bill commits the bills and finishes the orders, or gives the orders back.
 func (b *biller) bill(orders []*shareconsumer.Record, bills []*kgo.Record) {
 	marksAfterCommit := b.sometimes("mark after the commit", 3)
-	isRedelivered := slices.ContainsFunc(orders, func(r *shareconsumer.Record) bool { return r.DeliveryCount() > 1 })
+	isRedelivered := isAnyRedelivered(orders)
 	a := b.newAttempt(bills)
 	err := b.transact(b.reuseOr(b.limit(context.Background())), func(ctx context.Context, s *txnsession.Session) error {
 		a.write(ctx, s)
@@ -61,6 +66,9 @@ func (b *biller) bill(orders []*shareconsumer.Record, bills []*kgo.Record) {
 		}
 		if !isRedelivered && b.sometimes("abort, and give the orders back", 4) { // repeated releases would drop them
 			return errRedeliver
+		}
+		if !marksAfterCommit && b.sometimes("Prepare before the commit", 2) {
+			return b.prepareBeforeCommit(b.derive(ctx), s)
 		}
 		return nil
 	})

@@ -16,6 +16,9 @@ func TestCorrectShares(t *testing.T) {
 		b := &billing{program: newProgram(g.scene, 100*time.Millisecond), group: g}
 		b.awaitsAborts = true // an order cannot be released while it is in a transaction
 		b.bills = b.newRecords(g.orders, billsTopic)
+		if g.handsOff {
+			b.addLatency(g.committer)
+		}
 		var running sync.WaitGroup
 		for range 1 + g.intN(3) {
 			running.Go(b.newBiller().run)
@@ -23,7 +26,12 @@ func TestCorrectShares(t *testing.T) {
 		running.Go(g.placeOrders)
 		running.Wait()
 		b.newBiller().sweep()
+		if g.handsOff {
+			g.committing.Wait()
+			g.committer.exit()
+		}
 		b.checkOutput(billsTopic)
+		g.checkPreparedClaims()
 	})
 }
 
@@ -41,14 +49,18 @@ type biller struct {
 	member   *member
 	transact transactor
 	turns    chan struct{} // has an element for each session that is in use
+	writing  chan struct{} // has an element while the member writes or awaits a transaction that it hands off
+	handsOff bool
 
+	hasWorkers      atomic.Bool
 	workers         sync.WaitGroup
 	sigterm         chan struct{}
 	hasAcknowledged atomic.Bool
 }
 
 func (b *billing) newBiller() *biller {
-	m := b.group.newMemberWith()
+	m := b.group.newMemberWith(b.latency)
+	m.mustBeQuiet = true
 	b.addLatency(m.process)
 	sessions := 1
 	transact := b.inSession(m.session)
@@ -56,17 +68,21 @@ func (b *billing) newBiller() *biller {
 		sessions = 2
 		transact = b.inPool(m.newPool(m.name, sessions))
 	}
-	return &biller{billing: b, member: m, transact: transact, turns: make(chan struct{}, sessions), sigterm: make(chan struct{})}
+	return &biller{
+		billing: b, member: m, transact: transact,
+		turns: make(chan struct{}, sessions), writing: make(chan struct{}, 1), sigterm: make(chan struct{}),
+	}
 }
 
 // run handles a few polls, and exits.
 func (b *biller) run() {
-	defer b.member.exit()
-	hasWorkers := b.oneIn(2)
-	for range 2 + b.intN(4) {
+	defer b.exit()
+	b.handsOff = b.group.handsOff
+	b.hasWorkers.Store(b.oneIn(2))
+	for range b.group.drawPolls() {
 		ds := b.member.poll(3 * time.Second)
 		job := b.drawJob()
-		if hasWorkers {
+		if b.hasWorkers.Load() {
 			b.workers.Go(func() { b.handle(ds, job) })
 		} else {
 			b.handle(ds, job)
@@ -75,11 +91,21 @@ func (b *biller) run() {
 	if b.group.autoRenews && b.sometimes("keep polling during jobs of minutes", 4) {
 		b.pollDuringLongJobs()
 	}
+	if b.handsOff && !b.oneIn(3) {
+		b.pollUntilSettled()
+	}
 	// Close warns a member that leaves records behind and has never acknowledged one: it may not know that it must.
 	if b.hasAcknowledged.Load() && b.oneIn(2) {
 		close(b.sigterm)
 	}
 	b.workers.Wait()
+}
+
+func (b *biller) exit() {
+	if !b.member.hasDied {
+		b.member.noteClosed()
+		b.member.exit()
+	}
 }
 
 // drawJob returns how long the work on a batch takes.
@@ -98,6 +124,7 @@ func (b *biller) pollDuringLongJobs() {
 		return
 	}
 	b.member.allowedWarning = renewedMessage
+	b.hasWorkers.Store(true)
 	b.workers.Go(func() { b.handle(ds, job) })
 	for end := time.Now().Add(job); time.Now().Before(end); {
 		b.handle(b.member.poll(time.Until(end)), 0)
@@ -106,9 +133,10 @@ func (b *biller) pollDuringLongJobs() {
 
 // sweep bills the orders that the other members have left.
 func (b *biller) sweep() {
-	defer b.member.exit()
+	defer b.exit()
+	b.member.isCareful = true
 	isDone := func() bool { return int(b.billed.Load()) >= len(b.bills) || b.Failed() }
-	for end := time.Now().Add(shareTimeout); time.Now().Before(end) && !isDone(); {
+	for end := time.Now().Add(shareTimeout + preparedTimeout); time.Now().Before(end) && !isDone(); {
 		b.handle(b.member.poll(time.Until(end)), 0)
 	}
 	b.handle(b.member.poll(time.Second), 0) // a billed order must not be delivered again

@@ -40,6 +40,24 @@
 // Each order must be finished once, and a member must be warned of each record whose fate it did not ask for, unless
 // a correct program makes the same calls. A member that makes no mistake must get no such warning.
 //
+// # Prepared claims
+//
+// In most seeds with a claim log, the members of TestRandomShares and TestCorrectShares also prepare transactions, in a
+// session of their own or of a pool. share_plan_test.go draws what follows:
+//
+//   - The writer ends the transaction itself, waits for a committer and calls Complete, closes or releases the session
+//     and polls on, or dies.
+//   - The committer is quick, takes up to four lock durations, or forgets the transaction until it has timed out.
+//   - Either of them commits or aborts, with one of the calls in share_ending_test.go.
+//
+// That call must succeed, and its verdict must match the bills that a consumer reads. No Poll may return an order while
+// its claim is prepared. With AutoRenew, no broker may deliver the order again while the writer's consumer lives, which
+// the test reads from the ShareFetch responses. With KIP-1289, Prepare must be rejected and leave the transaction open.
+//
+// In TestRandomShares, some members stall before Prepare until a standby member has billed their orders. Only Prepare's
+// validation of the claim then prevents a second bill. In TestCorrectShares, a committer is slow or forgets only if the
+// members have AutoRenew, and a writer flushes its marks before it dies.
+//
 // # Correct programs
 //
 // The files that begin with "correct" draw programs that follow the documentation, on a healthy cluster. They need no
@@ -51,7 +69,7 @@
 //   - In TestCorrectHandOffs, a writer saves checkpoints, half of them idle, in every form. It exits or crashes between
 //     its calls, and other processes commit the checkpoints, also concurrently and repeatedly.
 //   - In TestCorrectShares, members bill orders in their poll loop or in workers, with marks,
-//     AcknowledgeTransactionally or AddShareAcks. They defer releases, run long jobs, and stop at SIGTERM.
+//     AcknowledgeTransactionally or AddShareAcks. They defer releases, run long jobs, hand off, and stop at SIGTERM.
 //
 // There are three exceptions, in which the library lacks the information to do better:
 //

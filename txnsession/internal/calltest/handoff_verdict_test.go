@@ -24,6 +24,16 @@ func verdictOfDo(err error) txnsession.Verdict {
 	return verdictOfCommit(err)
 }
 
+func verdictOfStatus(status txnsession.CommitStatus) txnsession.Verdict {
+	switch status {
+	case txnsession.WasCommitted:
+		return txnsession.Committed
+	case txnsession.WasAborted:
+		return txnsession.Aborted
+	}
+	return txnsession.Unknown
+}
+
 // conclude keeps the result of a call that ends a transaction. A dead process learns nothing.
 func (p *process) conclude(b *batch, call string, verdict txnsession.Verdict, err error) {
 	p.keep(b, conclusion{verdict: verdict, source: call}, err)
@@ -35,14 +45,7 @@ func (p *process) concludeFromOutcome(b *batch, call string, outcome txnsession.
 }
 
 func (p *process) concludeFromResult(b *batch, call string, result txnsession.CommitResult) {
-	verdict := txnsession.Unknown
-	switch result.Status {
-	case txnsession.WasCommitted:
-		verdict = txnsession.Committed
-	case txnsession.WasAborted:
-		verdict = txnsession.Aborted
-	}
-	p.conclude(b, call, verdict, result.Err)
+	p.conclude(b, call, verdictOfStatus(result.Status), result.Err)
 	p.concludeFromOutcome(b, "the Outcome of "+call, result.Outcome, nil)
 }
 

@@ -18,32 +18,39 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// member is a process with a share consumer, a session and a producer. One goroutine makes all of its calls.
+// member is a process with a share consumer and a session. One goroutine makes all of its calls.
 type member struct {
 	*process
 	g        *shareGroup
 	consumer *shareconsumer.Consumer
 	session  *txnsession.Session
-	producer *producer.Producer
+
+	releasesOnAbort bool
+	mustBeQuiet     bool // it belongs to a correct program
+
+	spare  *txnsession.Session // the latest session outside the pool for a transaction that is prepared, or nil
+	pool   *txnsession.Pool    // for such transactions, or nil
+	claims []*preparedClaim    // those that it has handed off
 
 	isCareful  bool // it makes no more mistakes
 	hasErred   bool // it has made a mistake, or was slow
+	hasDied    bool
+	wasSecond  bool // a Prepare has failed because another member had committed an order
 	polls      int
 	deliveries []*delivery
 	closed     time.Time
 }
 
 func (g *shareGroup) newMember() *member {
-	m := g.newMemberWith(txnsession.TransactionTimeout(shareTimeout))
-	var err error
-	m.producer, err = producer.For(m.session)
-	require.NoError(g, err)
-	return m
+	return g.newMemberWith(0, txnsession.TransactionTimeout(shareTimeout))
 }
 
-// newMemberWith returns a member that has no producer yet.
-func (g *shareGroup) newMemberWith(sessionOpts ...txnsession.Opt) *member {
+// newMemberWith returns a member whose recorded fetches have the given latency.
+func (g *shareGroup) newMemberWith(fetchLatency time.Duration, sessionOpts ...txnsession.Opt) *member {
 	m := &member{process: g.newProcess("member"), g: g}
+	if g.handsOff {
+		g.acquisitions.watch(m.process, fetchLatency)
+	}
 	opts := []shareconsumer.Opt{shareconsumer.Topics(ordersTopic), shareconsumer.MaxWait(5 * time.Second)}
 	if g.mechanism == claimLog {
 		opts = append(opts, shareconsumer.ClaimLog(claimsTopic))
@@ -54,7 +61,8 @@ func (g *shareGroup) newMemberWith(sessionOpts ...txnsession.Opt) *member {
 	if g.oneIn(2) {
 		opts = append(opts, shareconsumer.MaxRecords(3), shareconsumer.MaxRecordsStrict())
 	}
-	if g.oneIn(4) {
+	m.releasesOnAbort = g.oneIn(4)
+	if m.releasesOnAbort {
 		opts = append(opts, shareconsumer.ReleaseOnAbort())
 	}
 	var err error
@@ -83,13 +91,16 @@ func (m *member) errs(habit string, oneIn int) bool {
 // run handles a few polls. Most members then keep polling until each of their mistakes must have been reported.
 func (m *member) run() {
 	defer m.close()
-	for range 2 + m.g.intN(4) {
+	for range m.g.drawPolls() {
 		m.handle(m.poll(6 * time.Second))
 	}
-	if m.isCareful || m.errs("close early", 3) {
+	if !m.closed.IsZero() || m.errs("close early", 3) {
 		return
 	}
 	m.isCareful = true
+	for m.hasUnsettledClaim() {
+		m.handle(m.poll(settleDelay + time.Second))
+	}
 	if slices.ContainsFunc(m.deliveries, (*delivery).isForgotten) {
 		m.pollFor(m.g.reportDelay()+time.Second, func() bool { return false })
 	}
@@ -99,7 +110,7 @@ func (m *member) run() {
 func (m *member) sweep() {
 	defer m.close()
 	m.isCareful = true
-	m.pollFor(shareTimeout, func() bool { return len(m.g.unfinishedOrders()) == 0 })
+	m.pollFor(shareTimeout+preparedTimeout, func() bool { return len(m.g.unfinishedOrders()) == 0 })
 	m.handle(m.poll(time.Second)) // a finished order must not be finished again
 }
 
@@ -111,9 +122,16 @@ func (m *member) pollFor(d time.Duration, isDone func() bool) {
 
 func (m *member) close() {
 	if m.closed.IsZero() {
+		m.noteClosed()
+		m.did("Close", m.consumer.Close(m.patiently()))
+	}
+}
+
+// noteClosed keeps the time at which the consumer was first closed or killed.
+func (m *member) noteClosed() {
+	if m.closed.IsZero() {
 		m.closed = time.Now()
 		m.isCareful = true
-		m.did("Close", m.consumer.Close(m.patiently()))
 	}
 }
 
@@ -122,7 +140,7 @@ func (m *member) poll(wait time.Duration) []*delivery {
 		return nil
 	}
 	m.polls++
-	polled, err := m.consumer.Poll(m.within(wait), 1+m.g.intN(5))
+	polled, err := m.consumer.Poll(m.within(wait), m.drawBatchSize())
 	if !errors.Is(err, context.DeadlineExceeded) {
 		assert.NoError(m.g, err)
 	}
@@ -138,11 +156,29 @@ func (m *member) poll(wait time.Duration) []*delivery {
 	return ds
 }
 
+// drawPolls returns how often a member polls. One that hands off polls more, to draw enough of the many plans.
+func (g *shareGroup) drawPolls() int {
+	if g.handsOff {
+		return 4 + g.intN(4)
+	}
+	return 2 + g.intN(4)
+}
+
+// drawBatchSize returns a smaller size in a member that hands off, so that the orders last for its polls.
+func (m *member) drawBatchSize() int {
+	if m.g.handsOff && !m.isCareful {
+		return 1 + m.g.intN(2)
+	}
+	return 1 + m.g.intN(5)
+}
+
 func (m *member) handle(ds []*delivery) {
 	switch {
 	case len(ds) == 0:
 	case !m.isCareful && m.g.sometimes("mark outside a transaction", 3):
 		m.markEach(ds)
+	case !m.isCareful && m.g.handsOff && !m.g.oneIn(4):
+		m.billAndHandOff(ds)
 	default:
 		m.transact(ds)
 	}
@@ -193,20 +229,35 @@ func (m *member) transact(ds []*delivery) {
 	if !assert.NoError(m.g, m.session.Begin(m.patiently())) {
 		return
 	}
-	err := m.billAndAcknowledge(ds)
+	err := m.billAndAcknowledge(m.session, ds)
 	if err == nil {
+		m.tryToPrepare(ds)
 		err = m.session.Commit(m.patiently())
 	}
 	if m.did("the transaction is over", err) {
+		noteBilled(ds)
 		for _, d := range ds {
-			d.isBilled, d.isAckCommitted = true, d.isInTransaction
-			if d.isAckCommitted && d.contradicted.IsZero() && m.closed.IsZero() && m.errs("release after the commit", 12) {
+			if d.isAckCommitted() && d.contradicted.IsZero() && m.closed.IsZero() && m.errs("release after the commit", 12) {
 				m.contradict(d)
 			}
 		}
 		return
 	}
 	assert.NoError(m.g, m.session.Abort(m.patiently()))
+	m.releaseAfter(err, ds)
+}
+
+// tryToPrepare may call Prepare where it must be rejected. That is harmless, so it does not count as a mistake.
+func (m *member) tryToPrepare(ds []*delivery) {
+	isInTransaction := func(d *delivery) bool { return d.isInTransaction }
+	hasBrokerAcks := m.g.mechanism != claimLog && slices.ContainsFunc(ds, isInTransaction)
+	if m.g.seen.note("Prepare was rejected with KIP-1289", hasBrokerAcks && m.g.oneIn(4)) {
+		m.checkPrepareIsRejected(m.patiently(), m.session)
+	}
+}
+
+// releaseAfter releases the orders of an aborted transaction, unless the member has chosen to abort it.
+func (m *member) releaseAfter(err error, ds []*delivery) {
 	if errors.Is(err, errRollback) {
 		return
 	}
@@ -216,22 +267,26 @@ func (m *member) transact(ds []*delivery) {
 	}
 }
 
-func (m *member) billAndAcknowledge(ds []*delivery) error {
+func (m *member) billAndAcknowledge(s *txnsession.Session, ds []*delivery) error {
+	bills, err := producer.For(s)
+	if err != nil {
+		return err
+	}
 	acknowledgesFirst := m.g.oneIn(2)
 	if acknowledgesFirst {
-		if err := m.acknowledge(ds); err != nil {
+		if err := m.acknowledge(s, ds); err != nil {
 			return err
 		}
 	}
 	m.work()
 	for _, d := range ds {
-		m.producer.Produce(m.patiently(), &kgo.Record{Topic: billsTopic, Value: []byte(d.bill)}, func(*kgo.Record, error) {})
+		bills.Produce(m.patiently(), &kgo.Record{Topic: billsTopic, Value: []byte(d.bill)}, func(*kgo.Record, error) {})
 	}
 	if !acknowledgesFirst {
 		if m.errs("abort before acknowledging", 5) {
 			return errRollback
 		}
-		if err := m.acknowledge(ds); err != nil {
+		if err := m.acknowledge(s, ds); err != nil {
 			return err
 		}
 	}
@@ -247,7 +302,7 @@ func (m *member) billAndAcknowledge(ds []*delivery) error {
 	return nil
 }
 
-func (m *member) acknowledge(ds []*delivery) error {
+func (m *member) acknowledge(s *txnsession.Session, ds []*delivery) error {
 	ds = slices.DeleteFunc(slices.Clone(ds), func(*delivery) bool { return m.errs("omit an acknowledgement", 8) })
 	var acks []shareconsumer.Ack
 	for _, d := range ds {
@@ -257,7 +312,7 @@ func (m *member) acknowledge(ds []*delivery) error {
 			acks = append(acks, shareconsumer.Accept(d.Record)...)
 		}
 	}
-	err := m.consumer.AcknowledgeTransactionally(m.patiently(), m.session, acks...)
+	err := m.consumer.AcknowledgeTransactionally(m.patiently(), s, acks...)
 	for _, d := range ds {
 		d.isInTransaction = m.did(fmt.Sprint("acknowledged order ", d.order), err)
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -24,8 +25,17 @@ func TestRandomShares(t *testing.T) {
 			running.Go(g.newMember().run)
 		}
 		running.Go(g.placeOrders)
+		var standingBy sync.WaitGroup
+		done := make(chan struct{})
+		if g.handsOff {
+			standby := g.newMember()
+			standingBy.Go(func() { standby.standBy(done) })
+		}
 		running.Wait()
+		close(done)
+		standingBy.Wait()
 		g.newMember().sweep()
+		g.committing.Wait()
 		g.check(g.committedValues(billsTopic))
 	})
 }
@@ -58,6 +68,11 @@ type shareGroup struct {
 	partitions int32
 	orders     int
 
+	handsOff     bool // members prepare some transactions, and may leave them to the committer
+	committer    *process
+	committing   sync.WaitGroup
+	acquisitions acquisitions // recorded only if handsOff is set
+
 	members []*member
 }
 
@@ -73,10 +88,9 @@ type delivery struct {
 	lockExpires time.Time // unless it is renewed
 	left        time.Time // when the member last did something with it
 
-	isBilled         bool          // in a transaction whose Commit returned nil
+	isBilled         atomic.Bool   // in a transaction that its writer or the committer takes to be committed
 	isInTransaction  bool          // it was acknowledged in a transaction, whatever the outcome
 	isRejected       bool          // that acknowledgement was a reject
-	isAckCommitted   bool          // that transaction's Commit returned nil
 	mark             kgo.AckStatus // the first one outside a transaction, or 0
 	contradicted     time.Time     // when it got a mark that contradicts its acknowledgement and must be reported, or zero
 	hasFailedWithErr bool          // a call about it has returned an error
@@ -86,12 +100,21 @@ func (d *delivery) String() string {
 	return fmt.Sprint("order ", d.order, ", polled by ", d.member.name, " at ", d.polled.UTC().Format(clockFormat))
 }
 
+func (d *delivery) isAckCommitted() bool { return d.isInTransaction && d.isBilled.Load() }
+
+func noteBilled(ds []*delivery) {
+	for _, d := range ds {
+		d.isBilled.Store(true)
+	}
+}
+
 func newShareGroup(t *testing.T, d *dice) *shareGroup {
 	t.Helper()
 	g := &shareGroup{
 		mechanism: pick(d, claimLog, claimLog, locksHeld, locksExpire), autoRenews: d.oneIn(2),
 		partitions: pick[int32](d, 1, 2), orders: 4 + d.intN(16),
 	}
+	g.handsOff = g.mechanism == claimLog && !d.oneIn(6)
 	opts := []txntest.Opt{txntest.NumBrokers(pick(d, 1, 1, 2)), txntest.SeedTopics(g.partitions, ordersTopic, billsTopic)}
 	switch g.mechanism {
 	case locksHeld:
@@ -100,7 +123,10 @@ func newShareGroup(t *testing.T, d *dice) *shareGroup {
 		opts = append(opts, txntest.KIP1289(txntest.LocksExpire))
 	}
 	g.scene = newScene(t, d, opts...)
-	g.tell(fmt.Sprint(g.orders, " orders, ", g.mechanism, ", AutoRenew ", g.autoRenews))
+	g.tell(fmt.Sprint(g.orders, " orders, ", g.mechanism, ", AutoRenew ", g.autoRenews, ", hand-offs ", g.handsOff))
+	if g.handsOff {
+		g.committer = g.newProcess("committer")
+	}
 
 	admin := g.newProcess("admin")
 	defer admin.kill()
