@@ -57,6 +57,8 @@ func TestTransactionEndsInThePartitionsThatItsCoordinatorForgets(t *testing.T) {
 		require.Equal(t, []string{"committed"}, testkit.Values(k.Committed()))
 	})
 
+	t.Run("prepared claim", func(t *testing.T) { testPreparedClaimWithForgottenOutput(t, c) })
+
 	t.Run("loop", func(t *testing.T) {
 		k := newForgetfulKit(t, c)
 		process := k.startCopying()
