@@ -133,12 +133,13 @@ func (c *Client) LeaderHint(topic string, partition, leader, epoch int32) {
 	e.topic.Store(&with)
 }
 
-// maxStaleResponses is how many consecutive responses may report older leaders than the
-// cache before they are accepted. kgo uses the same limit.
+// maxStaleResponses is how many consecutive responses may report older leaders or fewer partitions than
+// the cache before they are accepted. kgo uses the same limit.
 const maxStaleResponses = 5
 
 // update caches t. Cached leaders with a newer epoch are retained, because the responding
-// broker may lag behind others.
+// broker may lag behind others. So are partitions that t lacks: a topic never loses any, and
+// with the smaller count, keys would return to their old partitions.
 func (e *topicEntry) update(t *Topic) {
 	isStale := false
 	cached := e.topic.Load()
@@ -151,6 +152,11 @@ func (e *topicEntry) update(t *Topic) {
 				t.Partitions[i] = cached.Partitions[i]
 				isStale = true
 			}
+		}
+		lacksPartitions := t.Err == nil && len(t.Partitions) < len(cached.Partitions)
+		if lacksPartitions && e.staleResponses < maxStaleResponses {
+			t.Partitions = append(t.Partitions, cached.Partitions[len(t.Partitions):]...)
+			isStale = true
 		}
 	}
 	if isStale {

@@ -2,6 +2,7 @@ package transport_test
 
 import (
 	"context"
+	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -276,6 +277,36 @@ func TestMetadataOfALaggingBroker(t *testing.T) {
 	refresh(t, e.c, "t")
 	require.Equal(t, old.Partitions, e.c.CachedTopic("t").Partitions)
 	require.GreaterOrEqual(t, lags.Hits(), 6)
+}
+
+// A broker that lags behind others lacks a topic's new partitions. The client keeps them, unless all
+// responses lack them.
+func TestLaggingBrokerDoesNotLowerThePartitionCount(t *testing.T) {
+	e := start(t)
+	all, err := e.c.Topic(within(t), "t")
+	require.NoError(t, err)
+	last := len(all.Partitions) - 1
+	lags := e.fault(metadata, faultnet.Rewrite, times(faultnet.Forever), edit(func(_ kmsg.Request, resp kmsg.Response) {
+		topic := &resp.(*kmsg.MetadataResponse).Topics[0]
+		topic.Partitions = slices.DeleteFunc(topic.Partitions, func(p kmsg.MetadataResponseTopicPartition) bool { return int(p.Partition) == last })
+	}))
+	for range 5 {
+		refresh(t, e.c, "t")
+		require.Equal(t, all.Partitions, e.c.CachedTopic("t").Partitions)
+	}
+	refresh(t, e.c, "t")
+	require.Len(t, e.c.CachedTopic("t").Partitions, last)
+	require.GreaterOrEqual(t, lags.Hits(), 6)
+}
+
+func TestRecreatedTopicMayHaveFewerPartitions(t *testing.T) {
+	e := start(t)
+	refresh(t, e.c, "t")
+	require.Greater(t, len(e.c.CachedTopic("t").Partitions), 1)
+	require.NoError(t, e.cluster.DeleteTopic("t"))
+	require.NoError(t, e.cluster.CreateTopic("t", 1, nil))
+	refresh(t, e.c, "t")
+	require.Len(t, e.c.CachedTopic("t").Partitions, 1)
 }
 
 func TestLeaderHintEndsWithTheTopic(t *testing.T) {
