@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txntest"
@@ -49,6 +50,27 @@ func TestMissingTopicHoldsUpOnlyItsRows(t *testing.T) {
 			s.createTopic("later", 1)
 		})
 	})
+}
+
+func TestIdleRelaySendsAKeyToItsNewPartition(t *testing.T) {
+	const key = "d" // belongs to partition 1 of two
+	s := newShop(t, dbtest.SQLite, txntest.SeedTopics(1, "growing"))
+	s.store(s.record("growing", key))
+	p := s.start(eager)
+	p.awaitRows(0)
+
+	grown, err := s.admin().UpdatePartitions(t.Context(), 2, "growing")
+	require.NoError(t, err)
+	require.NoError(t, grown.Error())
+	<-door.Of(p.nc).RefreshTopics("growing")
+	s.store(s.record("growing", key))
+	p.awaitRows(0)
+
+	var partitions []int32
+	for _, r := range s.committed("growing") {
+		partitions = append(partitions, r.Partition)
+	}
+	require.ElementsMatch(t, []int32{0, 1}, partitions)
 }
 
 func TestTopicDeletedAfterItsLookupHoldsUpOnlyItsRows(t *testing.T) {

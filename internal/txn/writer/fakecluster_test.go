@@ -21,6 +21,7 @@ type fakeCluster struct {
 	mu        sync.Mutex
 	topics    map[string]*transport.Topic
 	refreshes map[string]int // by topic
+	evicted   []string
 	hints     []string
 	onRefresh func() // called before a response
 	silent    bool   // no broker responds to Metadata requests
@@ -31,6 +32,7 @@ type fakeCluster struct {
 
 	onRetry      func(transport.Retry)
 	notedRetries atomic.Int32
+	cacheReads   atomic.Int32
 }
 
 func newFakeCluster() *fakeCluster {
@@ -53,6 +55,20 @@ func (c *fakeCluster) remove(name string) {
 	c.put(&transport.Topic{Name: name, Err: kerr.UnknownTopicOrPartition})
 }
 
+// evict removes a topic from the cache, as the netclient does with one that is not used.
+func (c *fakeCluster) evict(name string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.topics, name)
+	c.evicted = append(c.evicted, name)
+}
+
+func (c *fakeCluster) wasEvicted(name string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Contains(c.evicted, name)
+}
+
 func (c *fakeCluster) put(t *transport.Topic) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -60,16 +76,27 @@ func (c *fakeCluster) put(t *transport.Topic) {
 }
 
 func (c *fakeCluster) CachedTopic(name string) *transport.Topic {
+	c.cacheReads.Add(1)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.topics[name]
 }
 
-func (c *fakeCluster) Topic(_ context.Context, name string) (*transport.Topic, error) {
-	if t := c.CachedTopic(name); t != nil {
-		return t, nil
+// Topic refreshes an evicted topic until the test has set it or ctx is done.
+func (c *fakeCluster) Topic(ctx context.Context, name string) (*transport.Topic, error) {
+	for {
+		if t := c.CachedTopic(name); t != nil {
+			return t, nil
+		}
+		if !c.wasEvicted(name) {
+			return &transport.Topic{Name: name, Err: kerr.UnknownTopicOrPartition}, nil
+		}
+		select {
+		case <-c.RefreshTopics(name):
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
 	}
-	return &transport.Topic{Name: name, Err: kerr.UnknownTopicOrPartition}, nil
 }
 
 func (c *fakeCluster) RefreshTopics(names ...string) <-chan struct{} {

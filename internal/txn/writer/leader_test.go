@@ -106,7 +106,7 @@ func TestTopicNotUsedForLong(t *testing.T) {
 		r.begin()
 		p := r.produce(0, "a")
 		r.commit()
-		delete(r.cluster.topics, "t")
+		r.cluster.evict("t")
 		r.cluster.onRefresh = func() {
 			if r.cluster.refreshed("t") > silent {
 				r.cluster.set("t", 1, 1, 2, 1)

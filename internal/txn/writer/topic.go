@@ -21,7 +21,8 @@ type topic struct {
 	maxBytes int               // the size limit of a batch
 	explain  func(error) error // adds context to a rejection; from SourceOptions.Explain, or nil
 
-	metadata   *transport.Topic // nil while it is unknown
+	metadata   *transport.Topic // nil until the topic has been found
+	isCurrent  bool             // ensureCurrent has read metadata from the netclient's cache since the last expireMetadata
 	writable   []int            // partitions with a leader; empty if all have one, or none
 	partitions []*partition     // by ID; nil or stale where the current transaction has written nothing
 
@@ -81,12 +82,41 @@ func (o *Options) batchLimit(topic string, maxBatch int) int {
 	return min(int(o.BatchMaxBytes(topic)), maxBatch-len(topic))
 }
 
-// useCachedMetadata updates t from the netclient's metadata cache. It reports whether the
-// topic's partitions are known.
+// ensureCurrent reads the netclient's metadata cache unless t is current. It reports whether records can be
+// partitioned by t.metadata.
+//
+// All sessions of a netclient must partition by the same count. If each relied on its own copy:
+//
+//  1. Sessions A and B of a pool write to a topic, and then partitions are added.
+//  2. The netclient refreshes its cache, and A writes a key to its new partition.
+//  3. B, which has been idle, writes the key's tombstone to the old partition.
+//
+// Reading the cache for every record would add a map lookup to the hot path. So a topic stays current until
+// expireMetadata.
+func (t *topic) ensureCurrent(w *Writer) bool {
+	if !t.isCurrent {
+		t.isCurrent = t.useCachedMetadata(w)
+	}
+	return t.isCurrent
+}
+
+// expireMetadata makes the next record of each topic read the netclient's cache. It is called when a transaction ends,
+// and by checkDeadlines, because a transaction may stay open for longer than the cache takes to refresh.
+func (w *Writer) expireMetadata() {
+	for _, t := range w.topics {
+		t.isCurrent = false
+	}
+}
+
+// useCachedMetadata updates t from the netclient's metadata cache, and reports whether the cache has the topic's
+// partitions. If the cache has evicted the topic or holds an error, t keeps metadata that may be hours old.
 func (t *topic) useCachedMetadata(w *Writer) bool {
 	cached := w.cluster.CachedTopic(t.name)
-	if cached == nil || cached == t.metadata || cached.Err != nil {
-		return t.metadata != nil
+	if cached == nil || cached.Err != nil {
+		return false
+	}
+	if cached == t.metadata {
+		return true
 	}
 	t.metadata = cached
 	t.writable = t.writable[:0]
