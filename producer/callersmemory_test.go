@@ -108,7 +108,7 @@ func (k *kit) attempt(p *producer.Producer, r *kgo.Record, number int) error {
 	s := p.TransactionSession()
 	require.NoError(k, s.Begin(ctx))
 	p.Produce(ctx, r, nil)
-	pass(time.Second) // with ManualFlushing, the record is still unsent when its contexts are checked
+	pass(3 * time.Second) // with ManualFlushing, the record is still unsent when its contexts are checked
 	err := p.Flush(ctx)
 	if err == nil {
 		err = s.Err()

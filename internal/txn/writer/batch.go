@@ -1,7 +1,6 @@
 package writer
 
 import (
-	"context"
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
@@ -35,9 +34,9 @@ type batch struct {
 	p     *partition
 	state batchState
 	recs  []promisedRecord
-	buf   []byte            // the encoded records, compressed or not
-	ctxs  []context.Context // the records' contexts that can be canceled: see watchContext
-	since time.Time         // when the first record was added
+	buf   []byte           // the encoded records, compressed or not
+	ctxs  []watchedContext // the records' contexts that can be canceled: see watchContext
+	since time.Time        // when the first record was added
 
 	firstMillis, maxMillis int64 // the first record's timestamp, and the largest timestamp
 	codec                  kgo.CompressionCodecType
@@ -101,18 +100,6 @@ func (b *batch) add(rec *plainRecord, millis int64, size encodedSize) {
 		b.recs = records.grow(b.recs, len(b.recs)+1)
 	}
 	b.recs = append(b.recs, rec.promisedRecord)
-}
-
-// watchContext arranges for the batch to be dropped if ctx is done before the batch is
-// first written.
-func (b *batch) watchContext(ctx context.Context) {
-	if ctx == nil || ctx.Done() == nil {
-		return
-	}
-	if n := len(b.ctxs); n > 0 && b.ctxs[n-1] == ctx {
-		return
-	}
-	b.ctxs = append(b.ctxs, ctx)
 }
 
 // freeBuf returns buf to the free list. There must be no readers left.

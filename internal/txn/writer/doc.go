@@ -25,8 +25,8 @@
 //  6. response.go: each batch is accepted, retried or failed.
 //  7. promise.go: one goroutine runs the promises.
 //
-// Meanwhile timers.go enforces deadlines, waitreason.go reports why records are
-// waiting, and promisewatch.go reports a promise that does not return.
+// Meanwhile timers.go enforces deadlines, cancel.go decides when a context drops its record,
+// waitreason.go reports why records are waiting, and promisewatch.go reports a promise that does not return.
 //
 // ProducerLinger defaults to 0 instead of kgo's 10 ms. A partial batch is sent as soon as nothing is in
 // flight to its broker. A transaction of one record thus does not wait, and under load batches fill

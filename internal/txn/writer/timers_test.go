@@ -56,7 +56,7 @@ func TestContextOfARecordIsCanceled(t *testing.T) {
 				require.Equal(t, ctx, rc.Context)
 				pass(time.Second)
 				cancel(own)
-				pass(time.Second)
+				pass(pastGrace - time.Second)
 				if delay.maybeSent {
 					r.commit()
 					p.require(1, nil)
@@ -86,7 +86,7 @@ func TestContextOfALaterRecordIsCanceled(t *testing.T) {
 			r.src.Produce(ctx, rec(0, "v"), p.promise, true)
 		}
 		cancelSecond()
-		pass(time.Second)
+		pass(pastGrace)
 		p.require(3, context.Canceled)
 		r.abort()
 	})
