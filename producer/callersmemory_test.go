@@ -126,7 +126,6 @@ func TestContextOfAnEarlierAttemptDoesNotCancelARetry(t *testing.T) {
 				r := k.rec(0, "order")
 				for number := range 3 {
 					require.NoError(t, k.attempt(p, r, number))
-					require.Equal(t, 0, r.Context.Value(attemptKey{}))
 				}
 			})
 		})

@@ -11,8 +11,9 @@
 // A record passes through these files:
 //
 //  1. produce.go: [Source.Produce] joins the session's open transaction
-//     (transaction.go) and takes space in the buffer (space.go). A record whose topic is
-//     not in the netclient's cache is copied (content.go), and waits for metadata (topic.go).
+//     (transaction.go) and takes space in the buffer (space.go). A record without a context of its own gets
+//     the call's (supplied.go). A record whose topic is not in the netclient's cache is copied
+//     (content.go), and waits for metadata (topic.go).
 //  2. place.go: the partitioner chooses a partition (partitioner.go), and the record is
 //     encoded into the partition's open batch (batch.go, encode.go).
 //  3. own.go, leader.go: with the first batch of a partition, the session adds the

@@ -17,7 +17,8 @@ type hooks struct {
 	onWritten     []kgo.HookProduceBatchWritten
 	onTxnRecord   []txnsession.HookTxnRecord
 
-	session *txnsession.Session // for onTxnRecord
+	seeRecords bool                // some hook is passed each record or its Context
+	session    *txnsession.Session // for onTxnRecord
 }
 
 // noHooks is shared by the writers that have none, since a process may keep thousands of them.
@@ -26,7 +27,8 @@ var noHooks hooks
 func hooksOf(c cluster) *hooks {
 	h := new(hooks)
 	c.EachHook(h.add)
-	if len(h.onBuffered)+len(h.onPartitioned)+len(h.onUnbuffered)+len(h.onWritten)+len(h.onTxnRecord) == 0 {
+	h.seeRecords = len(h.onBuffered)+len(h.onPartitioned)+len(h.onUnbuffered)+len(h.onTxnRecord) > 0
+	if !h.seeRecords && len(h.onWritten) == 0 {
 		return &noHooks
 	}
 	return h
@@ -80,13 +82,21 @@ func (h *hooks) txnRecord(r *kgo.Record) {
 
 func (h *hooks) partitioned(r *kgo.Record, leader int32) {
 	for _, hook := range h.onPartitioned {
+		wasSupplied := hasSuppliedContext(r)
 		hook.OnProduceRecordPartitioned(r, leader)
+		if wasSupplied {
+			markSupplied(r) // the hook may have derived another context
+		}
 	}
 }
 
 func (h *hooks) unbuffered(r *kgo.Record, err error) {
 	for _, hook := range h.onUnbuffered {
+		wasSupplied := hasSuppliedContext(r)
 		hook.OnProduceRecordUnbuffered(r, err)
+		if wasSupplied {
+			markSupplied(r) // the hook may have derived another context
+		}
 	}
 }
 

@@ -2,7 +2,6 @@ package calltest_test
 
 import (
 	"slices"
-	"time"
 
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -43,21 +42,12 @@ func (m *model) hasCauseToFail(t *txn, commit *call) bool {
 
 func (m *model) mayFailTransaction(r *record, commit *call) bool {
 	ranOutOfTime := !r.call.deadline.After(commit.ended)
-	if ranOutOfTime || r.mayBeCanceledByLeftover(commit.ended) || r.isUnwritable() || r.trap.hasSprung {
+	if ranOutOfTime || r.isUnwritable() || r.trap.hasSprung {
 		return true
 	}
 	mayFindBufferFull := m.manualFlushing && m.maxBuffered > 0
 	mayFindProducerClosed := slices.ContainsFunc(m.calls, r.mayFindProducerClosedBy)
 	return r.dropFailsTransaction() && (mayFindBufferFull || mayFindProducerClosed)
-}
-
-// mayBeCanceledByLeftover reports whether the context of an earlier attempt was live at r's call, and done by then.
-func (r *record) mayBeCanceledByLeftover(by time.Time) bool {
-	if r.leftover == nil {
-		return false
-	}
-	deadline, _ := r.leftover.Deadline()
-	return !deadline.Before(r.call.started) && !deadline.After(by)
 }
 
 // mayFindProducerClosedBy allows for handles: those of a session share a producer until one of them is closed.

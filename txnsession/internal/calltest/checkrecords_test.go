@@ -31,14 +31,8 @@ func (r *record) hasFailed() bool {
 }
 func (r *record) wasWritten() bool { return len(r.reports) > 0 && r.reports[0] == nil }
 
-// checkContext requires, during its call, that a record keeps its context, and gets the call's if it has none.
+// checkContext requires, during its call, that a record has the call's context, even if an earlier attempt has left one.
 func (w *world) checkContext(r *record) {
-	if r.leftover != nil {
-		if r.object.Context != r.leftover {
-			w.Errorf("replaced context: record %d has lost that of its earlier attempt", r.id)
-		}
-		return
-	}
 	if deadline, _ := r.object.Context.Deadline(); !deadline.Equal(r.call.deadline) {
 		w.Errorf("wrong context: record %d has the deadline %v, and its call has %v", r.id, deadline, r.call.deadline)
 	}

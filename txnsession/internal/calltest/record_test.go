@@ -2,7 +2,6 @@ package calltest_test
 
 import (
 	"bytes"
-	"context"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -16,9 +15,8 @@ type record struct {
 	id         int
 	call       *call
 	object     *kgo.Record
-	do         *loan           // the innermost Do of the call's session that its context comes from, or nil
-	handle     *loan           // in which For has returned its producer, or nil
-	leftover   context.Context // what an earlier attempt has left in the object, or nil
+	do         *loan // the innermost Do of the call's session that its context comes from, or nil
+	handle     *loan // in which For has returned its producer, or nil
 	topic      string
 	size       int
 	hasPromise bool
@@ -82,7 +80,6 @@ func (c caller) newRecord(made *call) (*record, *kgo.Record) {
 		object = new(kgo.Record)
 	}
 	r.object = object
-	r.leftover = object.Context
 	c.add(r)
 	object.Topic, object.Key, object.Value, object.Headers = r.topic, r.key(), r.value(), r.headers()
 	return r, object
