@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/txn/writer"
 )
 
 // copyInput returns the copies of the input that the handler gets. It also collects their topics in t.topics.
@@ -135,8 +136,8 @@ func (s *snapshots) take(r *kgo.Record, n int) *kgo.Record {
 }
 
 // promiseFor returns the promise for a snapshot of r. That copies to r the fields that the producer has set in the
-// snapshot, and then calls the handler's promise with r.
-func promiseFor(r *kgo.Record, promise func(*kgo.Record, error)) func(*kgo.Record, error) {
+// snapshot, and then calls the handler's promise with r. supplied is nil if the program has chosen r's Context.
+func promiseFor(r *kgo.Record, promise func(*kgo.Record, error), supplied *writer.SuppliedContext) func(*kgo.Record, error) {
 	if promise == nil {
 		return nil
 	}
@@ -152,6 +153,7 @@ func promiseFor(r *kgo.Record, promise func(*kgo.Record, error)) func(*kgo.Recor
 		// Hooks may have added a trace to these two.
 		r.Headers = slices.Clone(written.Headers)
 		r.Context = written.Context
+		supplied.Remember()
 		promise(r, err)
 	}
 }

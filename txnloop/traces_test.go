@@ -183,6 +183,36 @@ func TestBatchHandlerPassesTheRecordsContext(t *testing.T) {
 	})
 }
 
+func TestReusedOutputRecordJoinsTheTraceOfEachCall(t *testing.T) {
+	ownTrace := context.WithValue(context.Background(), traceKey{}, "own")
+	for name, c := range map[string]struct {
+		reused *kgo.Record
+		want   func(*kgo.Record) string
+	}{
+		"without a context":     {&kgo.Record{}, firstTrace},
+		"unless it has its own": {&kgo.Record{Context: ownTrace}, func(*kgo.Record) string { return "own" }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{cooperative}, 1, func(k *kit) {
+				tr := newTracer()
+				written := make(chan struct{}, 1)
+				p := k.processWith(tr).run(k.source(), txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+					c.reused.Topic = k.out
+					c.reused.Value = r.Value
+					tx.Produce(ctx, c.reused, func(*kgo.Record, error) { written <- struct{}{} })
+					return nil
+				}))
+				for range 3 {
+					k.produce(1)
+					<-written
+				}
+				k.finished()
+				p.requireTraced(tr, c.want)
+			})
+		})
+	}
+}
+
 func TestRecordsContextKeepsTheCallsDeadlineAndValues(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		k.produce(1)

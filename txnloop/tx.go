@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/loopcall"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/store"
+	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -152,17 +153,23 @@ func (t *Tx) hold(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, 
 	if err := t.admit(r); err != nil {
 		return false, err
 	}
-	if r.Context != nil {
+	hasOwnContext := writer.HasProgramsContext(r)
+	if hasOwnContext {
 		ctx = r.Context
 	}
 	// Expect one output for each input. A call that has produced more probably produces as many extra records again.
 	expected := max(len(t.read)-len(t.held), len(t.held)-len(t.read))
 	snapshot := t.snapshots.take(r, expected)
 	snapshot.Context = t.withoutCancel(ctx)
+	var supplied *writer.SuppliedContext
+	if promise != nil && !hasOwnContext { // r gets the snapshot's context back, and must not keep it if it is reused
+		supplied = writer.Supply(snapshot.Context, r)
+		snapshot.Context = supplied
+	}
 	if t.held == nil {
 		t.held = make([]member.Output, 0, len(t.read))
 	}
-	t.held = append(t.held, member.Output{Record: snapshot, Promise: promiseFor(r, promise)})
+	t.held = append(t.held, member.Output{Record: snapshot, Promise: promiseFor(r, promise, supplied)})
 	t.heldBytes += int64(member.SizeOf(r))
 	mustWrite := t.txn != nil && t.heldBytes > t.maxHeld
 	return mustWrite || t.room.isShort(t.heldBytes), nil

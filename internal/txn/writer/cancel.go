@@ -67,9 +67,12 @@ func (b *batch) watchContext(ctx context.Context, pl *placement) {
 // A context that is already done cancels nothing. It is usually what an earlier attempt has left in r, and would fail
 // every retry on a healthy cluster. Clearing it after the promise would race with a promise that has passed r on.
 func ownContext(ctx context.Context, r *kgo.Record) context.Context {
-	hasOwn := r.Context != nil && r.Context != ctx
-	if !hasOwn || r.Context.Err() != nil {
+	own := r.Context
+	if supplied, isMarked := own.(*SuppliedContext); isMarked && own != ctx {
+		own = supplied.Context
+	}
+	if own == nil || own == ctx || own.Err() != nil {
 		return nil
 	}
-	return r.Context
+	return own
 }

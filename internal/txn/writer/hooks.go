@@ -82,21 +82,17 @@ func (h *hooks) txnRecord(r *kgo.Record) {
 
 func (h *hooks) partitioned(r *kgo.Record, leader int32) {
 	for _, hook := range h.onPartitioned {
-		wasSupplied := hasSuppliedContext(r)
+		supplied := suppliedTo(r)
 		hook.OnProduceRecordPartitioned(r, leader)
-		if wasSupplied {
-			markSupplied(r) // the hook may have derived another context
-		}
+		supplied.Remember() // the hook may have derived another context
 	}
 }
 
 func (h *hooks) unbuffered(r *kgo.Record, err error) {
 	for _, hook := range h.onUnbuffered {
-		wasSupplied := hasSuppliedContext(r)
+		supplied := suppliedTo(r)
 		hook.OnProduceRecordUnbuffered(r, err)
-		if wasSupplied {
-			markSupplied(r) // the hook may have derived another context
-		}
+		supplied.Remember() // the hook may have derived another context
 	}
 }
 

@@ -104,6 +104,32 @@ func TestRetryWithTheRecordsContextDoesNotLengthenIt(t *testing.T) {
 	})
 }
 
+// span is a hook's own kind of context.
+type span struct{ context.Context }
+
+// spanEnder expects its span in the record when it ends it.
+type spanEnder struct{ ended *int }
+
+func (spanEnder) OnProduceRecordBuffered(r *kgo.Record) { r.Context = &span{r.Context} }
+
+func (h spanEnder) OnProduceRecordUnbuffered(r *kgo.Record, _ error) {
+	if _, ok := r.Context.(*span); ok {
+		*h.ended++
+	}
+}
+
+func TestHookFindsTheContextThatItHasSet(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ended := 0
+		r := newRig(t, withHook(spanEnder{&ended}))
+		record := rec(0, "a")
+		r.serve(1, record)
+		r.serve(2, record)
+		require.Equal(t, 2, ended)
+		require.Equal(t, 2, record.Context.Value(requestKey{}))
+	})
+}
+
 func TestRecordGetsTheCallsOwnContextWithoutHooks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		r := newRig(t)
