@@ -356,19 +356,44 @@ func TestPrepareAcceptsTheClaimOfAddShareAcks(t *testing.T) {
 	})
 }
 
-// A committer that repeats a commit needs the witness, and the claim log may be trimmed by then.
-func TestWitnessIsOutputEvenIfTheClaimIsWrittenFirst(t *testing.T) {
+// withClaimFirst runs a test in which the broker acknowledges a transaction's claim before its bills.
+func withClaimFirst(t *testing.T, test func(*handOff)) {
+	t.Helper()
 	embeddedHandOff(t, func(p *handOff) {
 		const logLeader, billsLeader = 0, 1
 		require.NoError(p, p.emb.MoveLeader(p.log, 0, logLeader))
 		require.NoError(p, p.emb.MoveLeader(p.bills, 0, billsLeader))
-		slow := p.Net.Inject(faultnet.Fault{
-			Key: int16(kmsg.Produce), Node: billsLeader, Times: faultnet.Forever, Action: faultnet.Delay, Delay: 3 * time.Second,
-		})
-		prepared := p.prepare()
+		out, err := producer.For(p.s, kgo.ManualFlushing())
+		require.NoError(p, err)
+		require.NoError(p, p.s.Begin(p.Ctx()))
+		p.stage(p.c, p.s, p.a, p.b)
+		slow := p.Net.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: billsLeader, Action: faultnet.Delay, Delay: 3 * time.Second})
+		out.Produce(p.Ctx(), &kgo.Record{Topic: p.bills}, nil)
+		test(p)
 		require.Positive(p, slow.Hits())
-		require.Equal(p, p.bills, prepared.Witness.Topic)
 	}, txntest.NumBrokers(3))
+}
+
+// A committer that repeats a commit needs the witness, and the claim log may be trimmed by then.
+func TestPreparedWitnessIsOutputEvenIfTheClaimIsWrittenFirst(t *testing.T) {
+	withClaimFirst(t, func(p *handOff) {
+		prepared, err := p.s.Prepare(p.Ctx())
+		require.NoError(p, err)
+		require.Equal(p, p.bills, prepared.Witness.Topic)
+	})
+}
+
+// A worker may lack READ on its output.
+func TestWorkersOwnWitnessIsTheClaimIfThatIsWrittenFirst(t *testing.T) {
+	withClaimFirst(t, func(p *handOff) {
+		p.inject(kmsg.EndTxn, faultnet.CutAfter, faultnet.Forever, 0)
+		require.True(p, txnsession.IsOutcomeUnknown(p.s.Commit(p.Within(10*time.Second))))
+		require.NoError(p, p.Session(p.committer, p.s.TransactionalID()).Initialize(p.Ctx()))
+		outcome, err := p.s.Outcome(p.Ctx())
+		require.NoError(p, err)
+		require.Equal(p, txnsession.Committed, outcome.Verdict)
+		require.Equal(p, p.log, outcome.Evidence.Topic)
+	})
 }
 
 func TestLongTimeoutIsLoggedOncePerNetclient(t *testing.T) {

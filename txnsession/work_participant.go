@@ -223,10 +223,12 @@ func (t *Txn) Wrote(topic string, part int32, offset int64) {
 	}
 	key := partition{Topic: topic, Index: part}
 	tx.ledger.WroteAt(key, offset)
-	// A claim log is trimmed within seconds, so a claim is the witness only if the transaction has no other record.
-	replacesClaim := tx.isClaimLogLocked(tx.witness.Topic) && !tx.isClaimLogLocked(topic)
-	if tx.witness.Topic == "" || replacesClaim {
-		tx.witness = Witness{Topic: topic, TopicID: tx.owners[key].id, Partition: part, Offset: offset}
+	followsClaim := tx.isClaimLogLocked(tx.witness.Topic) && !tx.isClaimLogLocked(topic)
+	switch {
+	case tx.witness.Topic == "":
+		tx.witness = tx.recordAtLocked(key, offset)
+	case followsClaim && tx.firstOutput == nil:
+		tx.firstOutput = new(tx.recordAtLocked(key, offset))
 	}
 }
 
