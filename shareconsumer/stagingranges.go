@@ -1,7 +1,6 @@
 package shareconsumer
 
 import (
-	"errors"
 	"fmt"
 	"sort"
 
@@ -50,17 +49,15 @@ func (t *transactions) resolveRanges(ranges []shareack.Ack) ([]lockedAck, error)
 	return acks, nil
 }
 
-var errMayBeGap = errors.New("is a gap, was not polled, is already acknowledged, or has lost its lock")
-
 // rangeNotHeld returns the error for an offset of a range that is not a held record.
 func rangeNotHeld(a shareack.Ack, offset int64) error {
-	reason := errMayBeGap
-	if offset == a.First {
-		reason = shareack.ErrFirstNotHeld
-	}
-	return fmt.Errorf("%w: offset %d of partition %d %w; "+
+	err := fmt.Errorf("%w: offset %d of partition %d is a gap, was not polled, is already acknowledged, or has lost its lock; "+
 		"list only the offsets of held records, or pass the records to AcknowledgeTransactionally: %w",
-		ErrNotHeld, offset, a.Partition, reason, kerr.InvalidRecordState)
+		ErrNotHeld, offset, a.Partition, kerr.InvalidRecordState)
+	if offset == a.First {
+		return fmt.Errorf("%w: %w", shareack.ErrFirstNotHeld, err)
+	}
+	return err
 }
 
 // deliveredAt returns the polled and unacknowledged record at an offset, or nil if no share session has it. mu

@@ -79,9 +79,9 @@ type Claims[P any] struct {
 	Rejected error
 }
 
-// ErrFirstNotHeld means that a member does not hold the first offset of a range. A range never begins with a gap,
-// so that offset is a record.
-var ErrFirstNotHeld = errors.New("was not polled, is already acknowledged, or has lost its lock")
+// ErrFirstNotHeld means that a member does not hold the first offset of a range. A range that is built from records
+// does not begin with a gap, so KIP-1289 would reject it too.
+var ErrFirstNotHeld = errors.New("the first offset of a range is not held")
 
 // Same reports whether r repeats o, a request that was interrupted.
 func (r *Request) Same(o *Request) bool {
