@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -97,7 +98,7 @@ var keyedWriters = map[string]func(t *testing.T, nc *netclient.Client, raw *kgo.
 
 func TestIdleWriterSendsAKeyToItsNewPartition(t *testing.T) {
 	const metadataAge = 5 * time.Second
-	const writes = 10 // a publisher and a loop have several sessions, and one must write both before and after
+	const writes = 40 // a publisher uses 32 sessions in turn, and one must write both before and after
 	for name, start := range keyedWriters {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -131,4 +132,30 @@ func TestIdleWriterSendsAKeyToItsNewPartition(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestCommitSaysThatAnEvictedTopicWaitsForMetadata(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const metadataAge = 5 * time.Second
+		cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "out"))
+		nc, err := cluster.NewClient(kgo.MetadataMaxAge(metadataAge))
+		require.NoError(t, err)
+		defer nc.Close()
+		p, err := producer.NewTransactional(nc, "id", kgo.DefaultProduceTopic("out"))
+		require.NoError(t, err)
+		defer p.Close(t.Context())
+		require.NoError(t, p.TransactionSession().Initialize(t.Context()))
+		write := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), 3*time.Second)
+			defer cancel()
+			require.NoError(t, p.Begin(ctx))
+			p.Produce(t.Context(), kgo.StringRecord("a"), nil)
+			return p.Commit(ctx)
+		}
+		require.NoError(t, write())
+		pass(4 * metadataAge)
+		cut := cluster.Inject(txntest.Fault{Key: int16(kmsg.Metadata), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+		defer cut.Remove()
+		require.ErrorContains(t, write(), `topic "out": no broker has responded to the Metadata request`)
+	})
 }

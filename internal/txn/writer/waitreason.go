@@ -1,6 +1,7 @@
 package writer
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"time"
@@ -48,6 +49,8 @@ func (p *partition) waitReason() waitReason {
 	return waitReason{}
 }
 
+var errMetadataPending = errors.New("no broker has responded to the Metadata request for the topic yet")
+
 // waitReason returns the reason for the transaction's longest wait.
 func (tx *transaction) waitReason() waitReason {
 	var oldest waitReason
@@ -66,9 +69,8 @@ func (tx *transaction) waitReason() waitReason {
 		oldest.err = oldestPartition.errorf(oldest.err)
 	}
 	for _, t := range tx.w.topics {
-		lookupHasFailed := t.waitingTx == tx && t.waitErr != nil
-		if lookupHasFailed && (oldest.err == nil || t.waiting[0].since.Before(oldest.since)) {
-			oldest = waitReason{t.errorf(t.waitErr), t.waiting[0].since}
+		if t.waitingTx == tx && (oldest.err == nil || t.waiting[0].since.Before(oldest.since)) {
+			oldest = waitReason{t.errorf(cmp.Or(t.waitErr, errMetadataPending)), t.waiting[0].since}
 		}
 	}
 	return oldest
