@@ -51,7 +51,8 @@ func (w *worker) run(ctx context.Context, nc *netclient.Client) error {
 	if err != nil {
 		return err
 	}
-	defer consumer.Close(ctx)                                                            // releases unfinished orders
+	defer consumer.Close(ctx) // releases unfinished orders
+
 	session, err := txnsession.New(nc, w.id, txnsession.TransactionTimeout(time.Minute)) // includes the committer's time
 	if err != nil {
 		return err
