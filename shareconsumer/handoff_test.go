@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
@@ -360,8 +361,10 @@ func TestPrepareAcceptsTheClaimOfAddShareAcks(t *testing.T) {
 func withClaimFirst(t *testing.T, test func(*handOff)) {
 	t.Helper()
 	embeddedHandOff(t, func(p *handOff) {
-		const logLeader, billsLeader = 0, 1
-		require.NoError(p, p.emb.MoveLeader(p.log, 0, logLeader))
+		// The log keeps its leader. After a move, the claim would go to the cached leader first, which may be the slow one.
+		log, err := door.Of(p.nc).Topic(p.Ctx(), p.log)
+		require.NoError(p, err)
+		billsLeader := (log.Partitions[0].Leader + 1) % 3
 		require.NoError(p, p.emb.MoveLeader(p.bills, 0, billsLeader))
 		out, err := producer.For(p.s, kgo.ManualFlushing())
 		require.NoError(p, err)
