@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/sqltext"
 	"github.com/ktxn/ktxn/internal/txn/writer"
@@ -20,7 +21,7 @@ import (
 // isRejection reports whether a record cannot be written as it is. A broker fails the records that share
 // its batch with the same error.
 func isRejection(err error) bool {
-	return member.IsUnwritable(err) || writer.IsNoPartition(err) || errors.Is(err, kerr.InvalidTopicException)
+	return transport.IsUnwritable(err) || writer.IsNoPartition(err) || errors.Is(err, kerr.InvalidTopicException)
 }
 
 // isTopicFailure reports whether a record has failed as any other for its topic would.

@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -61,7 +61,7 @@ func (r *runner) flush(ctx context.Context, calls []*scheduler.Call[*shareconsum
 // OutputFailed implements member.Application. It rejects the records of a transaction if no broker accepts their output,
 // unless RetryFatal or RetryFor applies. It returns nil to leave err to the member.
 func (r *runner) OutputFailed(records int, err error) *result {
-	isUnwritable := member.IsUnwritable(err)
+	isUnwritable := transport.IsUnwritable(err)
 	waitsForTopic := r.waitsForTopic(err)
 	isKept := r.cfg.retriesFatal() && (isUnwritable || waitsForTopic)
 	isSearched := r.cfg.searchesForPoison() && isUnwritable

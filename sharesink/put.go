@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
@@ -103,7 +104,7 @@ func requeued(why error, f *scheduler.Failure) result {
 // does. The records are not at fault then.
 func (r *runner) isTransactionFailure(err error) bool {
 	_, ok := errors.AsType[*txnsession.Error](err)
-	return ok && r.cfg.Mode == ExactlyOnce && !member.IsUnwritable(err)
+	return ok && r.cfg.Mode == ExactlyOnce && !transport.IsUnwritable(err)
 }
 
 // failure returns the failure to report for an error that is not the task's own. That failure ends the task if err is
@@ -224,7 +225,7 @@ func (r *runner) rejectAtLeastOnce(ctx context.Context, v verdict, res result) r
 		remaining := slices.DeleteFunc(slices.Clone(v.reject), r.isNoLongerHeld)
 		err = member.Reject(ctx, r.atLeastOnce, r.source, &r.deadLetters, remaining)
 	}
-	if member.IsUnwritable(err) {
+	if transport.IsUnwritable(err) {
 		// The commit tries the remaining dead letters again, and finds the one that the broker rejects.
 		for _, rejection := range v.reject {
 			if r.isNoLongerHeld(rejection) {

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/changelog"
 	"github.com/ktxn/ktxn/internal/loop/looptxn"
 	"github.com/ktxn/ktxn/internal/loop/member"
@@ -155,7 +156,7 @@ func (a *application[R]) OutputFailed(_ int, err error) *scheduler.Result[R] {
 	}
 	if member.IsTopicFault(err) {
 		a.l.outputs.forget()
-	} else if !member.IsUnwritable(err) {
+	} else if !transport.IsUnwritable(err) {
 		return nil
 	}
 	return &scheduler.Result[R]{

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
@@ -26,7 +27,7 @@ func (m *Member[R]) commitFailed(ctx context.Context, c scheduler.Commit[R], op 
 		}
 	}
 	letterErr, isLetter := errors.AsType[*DeadLetterError](err)
-	isLetterRejected := isLetter && rejected > 0 && IsUnwritable(err)
+	isLetterRejected := isLetter && rejected > 0 && transport.IsUnwritable(err)
 	if isLetterRejected {
 		originals := m.cfg.Source.AsRead(RecordsOf(rejectionsOf(c.Calls)))
 		err = &DeadLetterError{Err: fmt.Errorf("%s: %w", listOffsets(originals), letterErr.Err)}
@@ -64,7 +65,7 @@ func OutputFailure(records int, err error) *scheduler.Failure {
 		op = opDeadLetter
 		err = d.Err
 	}
-	if IsPermanent(err) || IsUnwritable(err) {
+	if IsPermanent(err) || transport.IsUnwritable(err) {
 		return scheduler.Ending(op, records, err)
 	}
 	return &scheduler.Failure{Op: op, Records: records, Err: err}
@@ -76,7 +77,7 @@ func OutputFailure(records int, err error) *scheduler.Failure {
 // Records in their last delivery get no further attempt during a shutdown, and are lost.
 func (m *Member[R]) deadLettersFailed(c *scheduler.Call[R], err error) scheduler.Result[R] {
 	wasLastAttempt := c.LastDelivery && m.cfg.Contexts.Run.Err() != nil
-	ends := m.isPermanent(err) || IsUnwritable(err) || wasLastAttempt
+	ends := m.isPermanent(err) || transport.IsUnwritable(err) || wasLastAttempt
 	f := &scheduler.Failure{Op: opDeadLetter, Records: len(c.Rejected), Fatal: ends, Ends: ends}
 	f.Err = fmt.Errorf("%w; the records could not be rejected either: %w", c.Notice.Err, err)
 	if ends && c.Notice.Op != scheduler.OpDeadLettered {

@@ -63,11 +63,6 @@ func IsTopicFault(err error) bool {
 	return IsAny(err, kerr.UnknownTopicOrPartition, kerr.InvalidTopicException, kerr.TopicAuthorizationFailed)
 }
 
-// IsUnwritable reports whether no broker accepts the record, for example because it is too large.
-func IsUnwritable(err error) bool {
-	return IsAny(err, kerr.MessageTooLarge, kerr.RecordListTooLarge, kerr.InvalidRecord, kerr.InvalidTimestamp)
-}
-
 // DeadLetterError is the error of a dead letter that could not be written.
 type DeadLetterError struct{ Err error }
 
