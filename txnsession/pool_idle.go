@@ -1,12 +1,15 @@
 package txnsession
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/txn/owner"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -52,12 +55,14 @@ func (id *poolID) unusedForLocked() time.Duration {
 // needsRenewal reports whether the lent session s must be reinitialized before it is used.
 // If the coordinator cannot describe the ID, as before Kafka 3.0, the result is false:
 // InitProducerId could then abort a successor's transaction.
-func (p *Pool) needsRenewal(ctx context.Context, id *poolID, s *Session) bool {
+//
+// If ctx is done before the coordinator has responded, the error says what the check was waiting for.
+func (p *Pool) needsRenewal(ctx context.Context, id *poolID, s *Session) (bool, error) {
 	p.mu.Lock()
 	unused := id.unusedForLocked()
 	if unused <= checkAfter {
 		p.mu.Unlock()
-		return false
+		return false, nil
 	}
 	// Without a renewal, a busy pool whose transactions are empty would check every time.
 	wasJustChecked := time.Since(id.checked) < checkAfter
@@ -68,11 +73,16 @@ func (p *Pool) needsRenewal(ctx context.Context, id *poolID, s *Session) bool {
 	ctx, cancel := wait.JoinContext(ctx, p.lending)
 	defer cancel()
 	st, err := s.describe(ctx)
-	if err != nil {
-		return errors.Is(err, kerr.TransactionalIDNotFound)
+	switch {
+	case err == nil:
+		return overdue || st.Identity() != s.heldIdentity(), nil
+	case errors.Is(err, kerr.TransactionalIDNotFound):
+		return true, nil
+	case ctx.Err() != nil:
+		text := fmt.Sprintf("the coordinator has not confirmed that the unused ID %s still exists", s.id)
+		return false, errors.New(withObstacle(text, cmp.Or(p.tc.CoordinatorObstacle(s.id), transport.LastAttempt(err))))
 	}
-	held := s.heldIdentity()
-	return overdue || st.Identity() != held
+	return false, nil
 }
 
 // renew reinitializes the lent session s, which fences s instead if its ID has another owner.

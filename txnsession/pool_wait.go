@@ -2,6 +2,7 @@ package txnsession
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -33,6 +34,36 @@ func (p *Pool) awaitIdle(ctx context.Context) *poolID {
 	case <-p.tc.Done():
 	}
 	return nil
+}
+
+// usageLocked describes why no session is idle, for a warning or the error of a failed Acquire.
+func (p *Pool) usageLocked() string {
+	acquired := 0
+	for _, id := range p.lent {
+		if !id.isRenewing {
+			acquired++
+		}
+	}
+	text := fmt.Sprintf("pool %q: %d of %d sessions are acquired and not released", p.prefix, acquired, len(p.ids))
+	for _, id := range p.ids {
+		s := id.session
+		switch {
+		case id.err != nil:
+			return fmt.Sprintf("%s; %s is not ready: %s", text, s.id, causeText(id.err))
+		case id.restored != nil, id.isRenewing:
+			text = fmt.Sprintf("%s; %s is %s and waits for its coordinator", text, s.id, s.State())
+			return withObstacle(text, p.tc.CoordinatorObstacle(s.id))
+		}
+	}
+	return withObstacle(text, p.tc.Unreachable())
+}
+
+// withObstacle appends the message of obstacle, which may be nil, to text.
+func withObstacle(text string, obstacle error) string {
+	if obstacle == nil {
+		return text
+	}
+	return text + "; " + obstacle.Error()
 }
 
 // logFullUntil warns that callers are waiting, until served is closed.

@@ -44,6 +44,9 @@ func Node(id int32) Target { return Target{kind: targetNode, node: id} }
 // AnyNode is any broker that responds.
 func AnyNode() Target { return Target{} }
 
+// isTxnCoordinator reports whether t.id is a transactional ID.
+func (t Target) isTxnCoordinator() bool { return t.kind == targetTxn || t.kind == targetTxnConfirmed }
+
 // keyvals returns the target's transactional ID or group as log fields.
 func (t Target) keyvals() []any {
 	switch t.kind {

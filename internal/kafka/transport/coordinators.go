@@ -291,10 +291,14 @@ func (c *Client) Coordinators(ctx context.Context, ids []string) (map[string]int
 // GroupCoordinatorErr returns the error, if any, from the last lookup of a group's
 // coordinator.
 func (c *Client) GroupCoordinatorErr(group string) error {
-	cc := c.coordinators.group
+	return c.coordinators.group.lastError(group)
+}
+
+// lastError returns the error, if any, from the last lookup of an ID.
+func (cc *coordinatorCache) lastError(id string) error {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
-	return cc.failed[group]
+	return cc.failed[id]
 }
 
 // reportMove logs a transaction coordinator change and calls the user's hooks.

@@ -14,9 +14,12 @@ import (
 // which supplies the seeds of new lanes, Client.BrokerMetadata and knownNodes.
 type watcher struct{ c *Client }
 
-func (w watcher) OnBrokerConnect(meta kgo.BrokerMetadata, _ time.Duration, _ net.Conn, _ error) {
+func (w watcher) OnBrokerConnect(meta kgo.BrokerMetadata, _ time.Duration, _ net.Conn, err error) {
 	w.c.versions.forget(meta.NodeID)
 	w.c.brokerMetas.Store(meta.NodeID, meta)
+	if err != nil {
+		w.c.obstacles.dials.add(brokerAddress{meta.Host, meta.Port}, err)
+	}
 }
 
 func (w watcher) OnBrokerDisconnect(meta kgo.BrokerMetadata, _ net.Conn) {

@@ -124,6 +124,10 @@ func (l *Lane) Do(ctx context.Context, call Call) Result {
 	r := run{l: l, call: call, res: Result{Version: -1, Node: -1}, wait: NewWaitLog(l.c.log, "a request to succeed")}
 	for r.attempt(ctx) {
 	}
+	wasRetried := r.lastErr != nil
+	if wasRetried && call.Target.isTxnCoordinator() {
+		l.c.obstacles.retries.remove(call.Target.id)
+	}
 	return r.res
 }
 

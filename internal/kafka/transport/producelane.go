@@ -42,6 +42,7 @@ func (l *ProduceLane) Produce(node int32, req kmsg.Request, written func(), done
 		}
 		lc, resp, err := l.send(node, t)
 		l.c.produceTimes.note(node, err == nil)
+		l.c.obstacles.throttles.note(node, resp)
 		if err != nil {
 			err = l.failure(lc, node, t, sendError(err))
 		}

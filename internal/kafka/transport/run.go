@@ -66,6 +66,9 @@ func (r *run) attempt(ctx context.Context) (again bool) {
 		return false
 	}
 	r.lastErr = f.err
+	if r.call.Target.isTxnCoordinator() {
+		r.l.c.obstacles.retries.set(r.call.Target.id, fmt.Errorf("%s: %w", r.l.c.keyName(r.key), f.err))
+	}
 	r.wait.Failed(f.err, append(r.call.Target.keyvals(), "request", r.l.c.keyName(r.key), "broker", r.res.Node, "attempts", r.res.Attempts)...)
 	delay := r.l.c.waitAfter(r.key, f.code, tries)
 	r.l.c.Retried(Retry{

@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"sync"
@@ -93,7 +94,7 @@ func (c *Client) Topic(ctx context.Context, name string) (*Topic, error) {
 		select {
 		case <-c.RefreshTopics(name):
 		case <-ctx.Done():
-			return nil, newContextError(ctx, c.topics.failure())
+			return nil, newContextError(ctx, cmp.Or(c.Unreachable(), retry.last))
 		}
 		if t := c.CachedTopic(name); t != nil && !t.At.Before(begun) {
 			retry.wait.Over()
@@ -179,12 +180,19 @@ func (tc *topicCache) entryLocked(name string) *topicEntry {
 	return e
 }
 
-// failure returns the error of the last request.
+// omittedTopicError is the error of a topic that a Metadata response lacks. It is retried like
+// UNKNOWN_SERVER_ERROR, and so not forever.
+type omittedTopicError struct{}
+
+func (omittedTopicError) Error() string { return "the Metadata response omits the topic" }
+func (omittedTopicError) Unwrap() error { return kerr.UnknownServerError }
+
+// failure returns why the last request has not loaded a topic.
 func (tc *topicCache) failure() error {
 	tc.mu.Lock()
 	defer tc.mu.Unlock()
 	if tc.lastErr == nil {
-		return kerr.UnknownServerError // the response omitted this topic
+		return omittedTopicError{}
 	}
 	return tc.lastErr
 }
