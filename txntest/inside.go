@@ -36,3 +36,17 @@ func (c *inside) LostMarkers() (all []markerloss.Loss) {
 	}
 	return all
 }
+
+// EndOutdatedResponses makes every woken node learn that it was replaced, as a broker does from the controller within
+// seconds. Otherwise a node that gets too few requests stays outdated forever: see [Cluster.WakeNode].
+func (c *inside) EndOutdatedResponses() {
+	for _, n := range c.nodes {
+		n.mu.Lock()
+		if n.snapshot != nil {
+			n.snapshot.mu.Lock()
+			n.snapshot.left = 0
+			n.snapshot.mu.Unlock()
+		}
+		n.mu.Unlock()
+	}
+}
