@@ -12,6 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/producer"
@@ -25,6 +26,7 @@ const stallCheckInterval = 250 * time.Millisecond
 type attempt struct {
 	group        []*call
 	isScout      bool
+	tc           *transport.Client
 	producerOpts []kgo.ProducerOpt
 	quarantine   *quarantine
 	scouts       *scouts
@@ -37,6 +39,7 @@ type attempt struct {
 
 	mu            sync.Mutex          // guards what follows
 	writer        *writer.Writer      // the session's writer; nil until the attempt has a session
+	id            string              // the session's transactional ID; set along with writer
 	stepBegan     time.Time           // when the wait for a session, or else the writing, began
 	pending       map[destination]int // how many records have no result yet
 	recordErr     error               // why the first record has failed
@@ -51,8 +54,12 @@ func (a *attempt) run(pool *txnsession.Pool) {
 	a.stepBegan = a.began
 	a.pending = make(map[destination]int)
 	defer a.avoided.removeAllOf(a)
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
+	for _, c := range a.group {
+		c.isQueued = false
+		c.attempt.Store(a)
+	}
+	ctx, cancel := context.WithCancelCause(context.Background())
+	defer cancel(nil)
 	go a.watch(ctx, cancel, pool)
 
 	hasBegun := false
@@ -64,7 +71,7 @@ func (a *attempt) run(pool *txnsession.Pool) {
 		if err == nil {
 			return nil
 		}
-		cancel() // Do then leaves the abort to the pool, and no call waits for it
+		cancel(nil) // Do then leaves the abort to the pool, and no call waits for it
 		if hasStalled {
 			hasResult = true
 			a.onResult(err)
@@ -73,7 +80,11 @@ func (a *attempt) run(pool *txnsession.Pool) {
 		return err
 	})
 	if !hasBegun {
+		reason := sessionCause(err)
 		_, err = a.endWriting(err) // the wait for a session may have been interrupted
+		for _, c := range a.group {
+			c.lastCause = newCause(reason)
+		}
 	}
 	if !hasResult {
 		a.onResult(err)
@@ -105,7 +116,7 @@ func (a *attempt) write(ctx context.Context, s *txnsession.Session) error {
 	}
 	w.RequireAllRecords()
 	w.Avoid(a.avoided.list())
-	a.beginWriting(w)
+	a.beginWriting(w, s.TransactionalID())
 	release := w.Gather()
 	err = a.produce(ctx, p)
 	release()
@@ -123,7 +134,7 @@ func (a *attempt) produce(ctx context.Context, p *producer.Producer) (err error)
 		}
 	}()
 	for _, c := range a.group {
-		c.wasProduced = true
+		c.writes.Add(1)
 		c.produced = slices.Clone(c.copies) // the producer and its hooks modify records, even after a failure
 		for i, d := range c.destinations {
 			p.Produce(ctx, &c.produced[i], func(r *kgo.Record, err error) { a.finishRecord(r, d, err) })
@@ -132,10 +143,11 @@ func (a *attempt) produce(ctx context.Context, p *producer.Producer) (err error)
 	return nil
 }
 
-func (a *attempt) beginWriting(w *writer.Writer) {
+func (a *attempt) beginWriting(w *writer.Writer, id string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.writer = w
+	a.id = id
 	a.stepBegan = time.Now()
 	for _, c := range a.group {
 		for _, d := range c.destinations {
@@ -181,14 +193,14 @@ func (a *attempt) endWriting(stepErr error) (hasStalled bool, err error) {
 //
 // A stalled group is interrupted, to free its calls for healthy partitions. For a lone call, another attempt would
 // only tie up another ID. So it continues for as long as its caller waits, and counts as a scout.
-func (a *attempt) watch(ctx context.Context, cancel context.CancelFunc, pool *txnsession.Pool) {
+func (a *attempt) watch(ctx context.Context, cancel context.CancelCauseFunc, pool *txnsession.Pool) {
 	hasJoinedScouts := false
 	for wait.Sleep(ctx, stallCheckInterval) {
 		if !a.isOverdue() {
 			continue
 		}
-		overdue, reason := a.markStalled()
-		a.quarantine.report(overdue, reason)
+		overdue, reasons := a.markStalled()
+		a.quarantine.report(overdue, reasons)
 
 		isShared := len(a.group) > 1
 		isAbandoned := a.group[0].ctx.Err() != nil || door.Of(pool).Stopped() != nil
@@ -214,35 +226,67 @@ func (a *attempt) isOverdue() bool {
 	return time.Since(a.stepBegan) >= a.latency.stallLimit()
 }
 
-// markStalled returns the partitions that have not acknowledged their records, and the reason if it is known.
+// markStalled returns the partitions that have not acknowledged their records, and their reasons.
 //
 // An attempt puts them in quarantine only once. If its own ID is what is stuck, other attempts soon release them.
 // Its calls also leave the buffer to others, since the number of IDs limits their copies from then on.
-func (a *attempt) markStalled() (overdue []destination, reason error) {
+func (a *attempt) markStalled() (overdue []destination, reasons waitReasons) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.isWritten || len(a.pending) == 0 {
 		return nil, nil
 	}
 	overdue = slices.Collect(maps.Keys(a.pending))
-	unwritten, reason := a.writer.Unwritten()
+	reasons, oldest := a.writer.Unwritten()
+	a.noteCausesLocked(reasons)
 	if !a.hasStalled {
 		a.hasStalled = true
-		a.avoided.add(a, unwritten)
-		a.quarantine.add(overdue, reason)
+		a.avoided.add(a, slices.Collect(maps.Keys(reasons)))
+		a.quarantine.add(overdue, oldest)
 		for _, c := range a.group {
 			c.freeSpace()
 		}
 	}
-	return overdue, reason
+	return overdue, reasons
+}
+
+// noteCausesLocked tells each call what it is waiting for. The attempt must still own the calls.
+func (a *attempt) noteCausesLocked(reasons waitReasons) {
+	isPending := func(d destination) bool { return a.pending[d] > 0 }
+	for _, c := range a.group {
+		if slices.ContainsFunc(c.destinations, isPending) {
+			c.lastCause = newCause(reasons.ofCall(c.destinations))
+		} else {
+			c.lastCause = newCause(errSharedStall)
+		}
+	}
+}
+
+// obstacleOf returns what a call for these destinations is waiting for now, or nil if that is unknown.
+func (a *attempt) obstacleOf(destinations []destination) error {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	switch {
+	case a.writer == nil:
+		return nil
+	case a.isWritten: // the commit is running
+		return commitCause(a.id, a.tc.CoordinatorObstacle(a.id))
+	}
+	reasons, _ := a.writer.Unwritten()
+	return waitReasons(reasons).ofCall(destinations)
 }
 
 // interrupt calls cancel, unless the commit may have begun.
-func (a *attempt) interrupt(cancel context.CancelFunc) {
+func (a *attempt) interrupt(cancel context.CancelCauseFunc) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if !a.isWritten {
-		a.isInterrupted = true
-		cancel()
+	if a.isWritten {
+		return
+	}
+	a.isInterrupted = true
+	if a.writer == nil {
+		cancel(errNotBegun)
+	} else {
+		cancel(nil)
 	}
 }

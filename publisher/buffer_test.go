@@ -2,6 +2,7 @@ package publisher_test
 
 import (
 	"context"
+	"fmt"
 	"runtime"
 	"testing"
 	"testing/synctest"
@@ -21,16 +22,43 @@ func TestCallWaitsForBufferSpaceUntilItsContextIsDone(t *testing.T) {
 			inBubble(t, func(k *kit) {
 				pub := k.publisher(kgo.MaxBufferedRecords(3), limit)
 				k.delay(kmsg.Produce, 50*time.Millisecond)
-				fillsBuffer := start(k.Ctx(), pub, record(0, "a"), record(0, "b"))
+				fillBuffer := []<-chan result{start(k.Ctx(), pub, record(0, "a")), start(k.Ctx(), pub, record(0, "b"))}
 				r := <-start(k.Within(time.Millisecond), pub, record(0, "x"))
 				requireNotCommitted(k, r.err, context.DeadlineExceeded)
 				require.ErrorContains(k, r.err, name)
 				require.Equal(k, time.Millisecond, r.took)
-				needsAllSpace := start(k.Ctx(), pub, record(0, "c"), record(0, "d"), record(0, "e"))
-				k.requireSuccess(fillsBuffer, needsAllSpace)
+				exceedsBuffer := start(k.Ctx(), pub, record(0, "c"), record(0, "d"), record(0, "e"))
+				k.requireSuccess(append(fillBuffer, exceedsBuffer)...)
 				k.requireCommitted("a", "b", "c", "d", "e")
 			})
 		})
+	}
+}
+
+func TestLargeCallsTakeTurnsAndLeaveHalfOfTheBuffer(t *testing.T) {
+	for name, limit := range map[string]kgo.ProducerOpt{"records": kgo.MaxBufferedRecords(4), "bytes": kgo.MaxBufferedBytes(4)} {
+		for _, size := range []int{3, 4, 9} {
+			t.Run(fmt.Sprint(size, " ", name), func(t *testing.T) {
+				inBubble(t, func(k *kit) {
+					pub := k.publisher(limit)
+					k.delay(kmsg.Produce, 50*time.Millisecond)
+					startCall := func(size int) <-chan result {
+						records := make([]*kgo.Record, size)
+						for i := range records {
+							records[i] = record(0, "x")
+						}
+						return start(k.Ctx(), pub, records...)
+					}
+					calls := []<-chan result{startCall(size), startCall(size)}
+					require.Equal(k, 1, pub.Stats().WaitingForBuffer, "the second large call")
+					calls = append(calls, startCall(1), startCall(1))
+					require.Equal(k, 1, pub.Stats().WaitingForBuffer, "small calls pass it")
+					calls = append(calls, startCall(1))
+					require.Equal(k, 2, pub.Stats().WaitingForBuffer, "the buffer is full")
+					k.requireSuccess(calls...)
+				})
+			})
+		}
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -21,26 +22,33 @@ type call struct {
 	buffer *buffer      // where copies have their space; nil if they have none
 	copies []kgo.Record // share no memory with the caller, who may return before the attempt ends; never modified
 
-	wasProduced bool         // an attempt has passed the records to a producer
-	produced    []kgo.Record // what the current attempt has passed to its producer; kept only after a commit
-	result      chan error   // has room for one result, so that finish never blocks
+	isQueued  bool         // the call is in the queue, or has left it only because its context is done
+	lastCause cause        // what has last held up the call
+	produced  []kgo.Record // what the current attempt has passed to its producer; kept only after a commit
+	result    chan error   // has room for one result, so that finish never blocks
+
+	// A caller who stops waiting reads these while an attempt owns the call.
+	attempt atomic.Pointer[attempt] // the current owner, or nil
+	writes  atomic.Int32            // how many attempts have passed the records to a producer
 }
 
-// newCall returns the call for records, or an error if one of them could never be written.
-func newCall(ctx context.Context, records []*kgo.Record, preview *writer.Preview) (*call, error) {
-	c := &call{ctx: ctx, records: make([]kgo.Record, len(records)), result: make(chan error, 1)}
+func newCall(ctx context.Context) *call { return &call{ctx: ctx, result: make(chan error, 1)} }
+
+// setRecords returns an error if one of the records could never be written.
+func (c *call) setRecords(records []*kgo.Record, preview *writer.Preview) error {
+	c.records = make([]kgo.Record, len(records))
 	for i, r := range records {
 		if r == nil {
-			return nil, fmt.Errorf("records[%d] is nil", i)
+			return fmt.Errorf("records[%d] is nil", i)
 		}
-		c.records[i] = withoutCancel(ctx, r)
+		c.records[i] = withoutCancel(c.ctx, r)
 		bytes, err := preview.Check(&c.records[i])
 		if err != nil {
-			return nil, fmt.Errorf("records[%d]: %w", i, err)
+			return fmt.Errorf("records[%d]: %w", i, err)
 		}
 		c.bytes += bytes
 	}
-	return c, nil
+	return nil
 }
 
 // withoutCancel returns r with the values of its own context, or else of ctx. With their cancellation, one caller
@@ -51,21 +59,18 @@ func withoutCancel(ctx context.Context, r *kgo.Record) kgo.Record {
 	return own
 }
 
-// copyInto waits for space in b, and copies the records. After a success, someone must call finish.
-func (c *call) copyInto(b *buffer) error {
-	if err := b.take(c.ctx, len(c.records), c.bytes); err != nil {
-		return err
-	}
+// copyInto copies the records, for which the caller has taken space in b.
+func (c *call) copyInto(b *buffer) {
 	c.buffer = b
 	c.copies = make([]kgo.Record, len(c.records))
 	for i := range c.records {
 		c.copies[i] = writer.Copy(&c.records[i])
 	}
-	return nil
 }
 
 // finish gives up the copies, and passes err to the caller.
 func (c *call) finish(err error) {
+	c.attempt.Store(nil)
 	c.copies = nil
 	if err != nil {
 		c.produced = nil
@@ -84,7 +89,7 @@ func (c *call) freeSpace() {
 
 // notCommitted returns the error of a call that is in no transaction that can be committed.
 func (c *call) notCommitted(cause error) error {
-	if c.wasProduced {
+	if c.writes.Load() > 0 {
 		return ownError(sessionErrors.NotCommittedError(opPublish, cause))
 	}
 	return ownError(sessionErrors.NeverSentError(opPublish, cause))

@@ -13,13 +13,17 @@
 //
 // # What calls share
 //
-// One call's bad record, missing topic or canceled context fails no other call. If a shared
-// transaction fails, the publisher repeats its calls in smaller transactions, and only a call
-// that fails alone gets the error. If a partition stops acknowledging records, its calls wait
-// outside the shared transactions until it has recovered.
+// No call gets the error of another call's bad record, missing topic or canceled context. If a
+// shared transaction fails, the publisher repeats its calls in smaller transactions, and only a
+// call that fails alone gets the error. The others take longer, and can miss their deadlines if
+// many calls fail. If a partition stops acknowledging records, its calls wait outside the shared
+// transactions until it has recovered.
 //
 // Calls do share the commit: if its outcome is unknown, it is unknown for all of them.
 // Consumers must use read_committed, or they also see the records of the failed transactions.
+//
+// [Publisher.Err] serves a readiness probe. [Publisher.Stats] and [HookCall] show what the calls
+// are waiting for and how they end, and the plugins export both as metrics.
 //
 // [The guide] has an HTTP handler, and says when to choose a pool or the outbox instead.
 // [The reference] has the limits.

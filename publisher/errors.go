@@ -6,11 +6,39 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kerr"
+
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-const opPublish = "publish"
+const (
+	opPublish = "publish"
+	opStopped = "stopped"
+)
+
+// ErrRejected matches the error of a call whose own records can never be accepted as they are, so
+// that a retry cannot help. That is so if a record is nil, has no topic or an illegal name for
+// one, is too large, or is invalid for its topic, as without a key in a compacted topic. Such an
+// error is also [txnsession.IsNotCommitted].
+//
+// A missing topic, partition or ACL does not match, because an operator can add it.
+var ErrRejected = errors.New("the records can never be accepted as they are")
+
+// rejectedError makes an error match ErrRejected. Its message already says what is wrong.
+type rejectedError struct{ error }
+
+func (e rejectedError) Unwrap() error      { return e.error }
+func (rejectedError) Is(target error) bool { return target == ErrRejected }
+
+// markIfRejected makes err, the error of a call that has failed alone, match ErrRejected if its records are at fault.
+func markIfRejected(err error) error {
+	if transport.IsUnwritable(err) || errors.Is(err, kerr.InvalidTopicException) {
+		return rejectedError{err}
+	}
+	return err
+}
 
 // sessionErrors builds errors that satisfy txnsession's predicates.
 var sessionErrors = door.PackageOf[*txnsession.Session]()
@@ -19,6 +47,9 @@ var (
 	errClosed        error = &rewordedError{"the publisher is closed", txnsession.ErrClosed}
 	errUninitialized error = &rewordedError{"the publisher is not initialized: call Initialize first", txnsession.ErrState}
 )
+
+// errPanicked is what the hooks are passed for a call that panics.
+var errPanicked = errors.New("the partitioner or a hook has panicked")
 
 // errStartOver is the result of a call that has neither failed nor joined a transaction that can be committed.
 // Publish never returns it.
@@ -36,6 +67,18 @@ func (e *rewordedError) Unwrap() error { return e.err }
 // ownError returns err with a message that names this package.
 func ownError(err *txnsession.Error) error {
 	return &rewordedError{"publisher: " + strings.TrimPrefix(err.Error(), "txnsession: "), err}
+}
+
+// withoutSessionAdvice removes the state and the allowed calls from the error of a session, which the publisher's caller
+// cannot use.
+func withoutSessionAdvice(err error) error {
+	e, ok := err.(*txnsession.Error) //nolint:errorlint // only the outermost error has them in its message
+	if !ok {
+		return err
+	}
+	plain := *e
+	plain.Allowed = nil
+	return &plain
 }
 
 // mayBeCommitted reports whether a transaction that has ended with err is or may yet be committed.

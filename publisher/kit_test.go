@@ -74,8 +74,14 @@ func (k *kit) OnProduceRecordBuffered(r *kgo.Record) {
 // publisher returns a publisher with a manual partitioner, which has already committed a record to "other".
 func (k *kit) publisher(opts ...kgo.ProducerOpt) *publisher.Publisher {
 	k.Helper()
+	return k.publisherWith(publisher.ProducerOpts(opts...))
+}
+
+// publisherWith is publisher for any option.
+func (k *kit) publisherWith(opt publisher.Opt) *publisher.Publisher {
+	k.Helper()
 	manual := publisher.ProducerOpts(kgo.RecordPartitioner(kgo.ManualPartitioner()))
-	pub, err := publisher.New(k.nc, prefix, manual, publisher.ProducerOpts(opts...))
+	pub, err := publisher.New(k.nc, prefix, manual, opt)
 	require.NoError(k, err)
 	k.Cleanup(func() { _ = pub.Close(context.Background()) }) // some tests leave the cluster unreachable
 	require.NoError(k, pub.Initialize(k.Ctx()))

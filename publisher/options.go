@@ -10,6 +10,7 @@ import (
 type Opt interface{ apply(*config) }
 
 type config struct {
+	sessions     int
 	producerOpts []kgo.ProducerOpt
 	sessionOpts  []txnsession.Opt
 }
@@ -18,11 +19,25 @@ type opt func(*config)
 
 func (o opt) apply(c *config) { o(c) }
 
+// Sessions sets the number of transactional IDs, which is 32 by default and at least 1. The
+// publisher runs one transaction at a time for every eight IDs, rounded up. The other IDs are
+// a reserve for repeated calls, and for the transactions that a stalled partition ties up.
+//
+// Lower n if your ACLs allow only a few IDs. With fewer IDs, fewer stalled partitions make all
+// calls wait, and with one ID, any does. Raise n if large calls or distant brokers keep all
+// running transactions busy, which [Stats.WaitingInQueue] shows. Small calls gain nothing from
+// that, because more transactions cost the brokers more.
+//
+// If n is lower after a crash, the transactions of the IDs that are no longer used stay open
+// until they time out.
+func Sessions(n int) Opt { return opt(func(c *config) { c.sessions = n }) }
+
 // ProducerOpts adds options for the producers that write the records. They are those of
 // [github.com/ktxn/ktxn/producer.New], with these differences:
 //
 //   - MaxBufferedRecords and MaxBufferedBytes limit the records that the publisher has copied,
-//     for all calls together. A call that exceeds a limit on its own takes the whole buffer.
+//     for all calls together. A call that needs more than half of a limit counts as half,
+//     and one such call runs at a time.
 //   - ProducerLinger and ManualFlushing have no effect, because each transaction is flushed
 //     immediately.
 //   - RecordDeliveryTimeout acts like a deadline of each call's context.

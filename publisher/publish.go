@@ -38,37 +38,56 @@ const resultGrace = 10 * time.Second
 //   - IsNotCommitted: the records will never be committed, and you may publish them again.
 //   - IsOutcomeUnknown: the records are or may yet be committed, so a retry can duplicate them.
 //
-// If the error is also IsFatal, the publisher has stopped: close it. With IsFenced, the reason
-// is that another process has taken over the prefix.
+// If the error also matches [ErrRejected], the records are at fault, and a retry cannot help. If
+// it is also IsFatal, the publisher has stopped: see [Publisher.Err].
 //
 // Publish waits while the buffer is full or one of its partitions has stalled, so give ctx a
 // deadline. If ctx is done during such a wait, Publish returns immediately. Once the call has
 // joined a transaction, Publish waits for the result for up to 10 s after ctx is done, and may
-// succeed. A record's Context passes values to hooks, and cancels nothing.
+// succeed. The error of a canceled call names what has last held it up, such as a refused
+// connection, a partition without a leader or a quota. A record's Context passes values to hooks,
+// and cancels nothing.
 //
 // If the partitioner, or a hook that runs while a record is buffered, panics for one of the
 // records, Publish panics. The other calls are unaffected.
-func (p *Publisher) Publish(ctx context.Context, records ...*kgo.Record) error {
+func (p *Publisher) Publish(ctx context.Context, records ...*kgo.Record) (err error) {
+	began := time.Now()
+	c := newCall(ctx)
 	if err := p.enter(); err != nil {
-		return ownError(sessionErrors.NeverSentError(opPublish, err))
+		err = c.notCommitted(err)
+		p.reportCall(c, len(records), began, err)
+		return err
 	}
 	defer p.leave()
+	hasReturned := false
+	defer func() {
+		if !hasReturned {
+			err = c.notCommitted(errPanicked)
+		}
+		p.reportCall(c, len(records), began, err)
+	}()
+	err = p.publish(c, records)
+	hasReturned = true
+	return err
+}
+
+// publish is Publish for a call that the publisher has taken.
+func (p *Publisher) publish(c *call, records []*kgo.Record) error {
 	if p.timeout > 0 {
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeoutCause(ctx, p.timeout, kgo.ErrRecordTimeout)
+		c.ctx, cancel = context.WithTimeoutCause(c.ctx, p.timeout, kgo.ErrRecordTimeout)
 		defer cancel()
 	}
-	c, err := newCall(ctx, records, p.preview)
-	if err != nil {
-		return ownError(sessionErrors.NeverSentError(opPublish, err))
+	if err := c.setRecords(records, p.preview); err != nil {
+		return rejectedError{c.notCommitted(err)}
 	}
 
-	err = p.try(c)
+	err := p.try(c)
 	for errors.Is(err, errStartOver) {
 		err = p.try(c)
 	}
 	if panicked, ok := errors.AsType[*panicError](err); ok {
-		p.log.Log(kgo.LogLevelError, "the partitioner or a hook has panicked; the panic continues in Publish",
+		p.tc.Logger().Log(kgo.LogLevelError, "the partitioner or a hook has panicked; the panic continues in Publish",
 			"panic", panicked.value, "stack", string(panicked.stack))
 		panic(panicked.value) //nolint:forbidigo // it is the caller's own panic
 	}
@@ -86,15 +105,17 @@ func (p *Publisher) try(c *call) error {
 	if len(c.records) == 0 {
 		return nil
 	}
+	c.isQueued = false
 	if err := p.predictPartitions(c); err != nil {
-		return c.notCommitted(err)
+		return markIfRejected(c.notCommitted(err))
 	}
 	if s, stalled := p.quarantine.find(c.destinations); s != nil {
 		return p.awaitPartition(c, s, stalled)
 	}
-	if err := c.copyInto(p.buffer); err != nil {
+	if err := p.copyIntoBuffer(c); err != nil {
 		return c.notCommitted(err)
 	}
+	c.isQueued = true
 	p.queue.add(c)
 	return p.awaitResult(c)
 }
@@ -104,10 +125,14 @@ func (p *Publisher) reasonToStop(c *call) error {
 	if err := door.Of(p.pool).Stopped(); err != nil {
 		return err
 	}
-	if c.ctx.Err() != nil {
-		return p.quarantine.explain(contextError(c.ctx), c.destinations)
+	hasWaited := c.destinations != nil
+	switch {
+	case c.ctx.Err() == nil:
+		return nil
+	case !hasWaited:
+		return contextError(c.ctx)
 	}
-	return nil
+	return p.explain(c, contextError(c.ctx))
 }
 
 // predictPartitions sets c.destinations. It waits for metadata if a topic or partition is new.
@@ -117,7 +142,7 @@ func (p *Publisher) predictPartitions(c *call) error {
 		r := &c.records[i]
 		d, err := p.preview.Destination(r)
 		if err != nil {
-			d, err = p.lookUpPartition(c.ctx, r)
+			d, err = p.lookUpPartition(c.ctx, c.records[i:])
 		}
 		if err != nil {
 			return err
@@ -127,25 +152,46 @@ func (p *Publisher) predictPartitions(c *call) error {
 	return nil
 }
 
-func (p *Publisher) lookUpPartition(ctx context.Context, r *kgo.Record) (destination, error) {
+// lookUpPartition returns the destination of the first of records. It looks up the topics of the others too, so that a
+// call does not need a round trip for each.
+func (p *Publisher) lookUpPartition(ctx context.Context, records []kgo.Record) (destination, error) {
+	p.waiters.forMetadata.Add(1)
+	defer p.waiters.forMetadata.Add(-1)
 	ctx, release := wait.JoinContext(ctx, door.Of(p.pool).Lending())
 	defer release()
-	d, err := p.preview.AwaitDestination(ctx, r)
+	p.preview.LoadTopics(ctx, records)
+	d, err := p.preview.AwaitDestination(ctx, &records[0])
 	if stopped := door.Of(p.pool).Stopped(); stopped != nil {
 		return destination{}, stopped
 	}
 	return d, err
 }
 
+// copyIntoBuffer waits for buffer space, and copies the records of c. After a success, someone must call c.finish.
+func (p *Publisher) copyIntoBuffer(c *call) error {
+	p.waiters.forBuffer.Add(1)
+	err := p.buffer.take(c.ctx, len(c.records), c.bytes)
+	p.waiters.forBuffer.Add(-1)
+	if err != nil {
+		return p.explain(c, err)
+	}
+	c.copyInto(p.buffer)
+	return nil
+}
+
 // awaitPartition waits until a stalled partition has recovered, or until c may try it as its scout.
 func (p *Publisher) awaitPartition(c *call, s *stall, stalled destination) error {
+	p.waiters.forPartition.Add(1)
+	p.quarantine.addWaiters(s, stalled, 1)
 	endScouting, isScout := p.scouts.await(c.ctx, s)
+	p.quarantine.addWaiters(s, stalled, -1)
+	p.waiters.forPartition.Add(-1)
 	if !isScout {
 		return errStartOver
 	}
-	if err := c.copyInto(p.buffer); err != nil {
+	if err := p.copyIntoBuffer(c); err != nil {
 		endScouting()
-		return c.notCommitted(p.quarantine.explain(err, c.destinations))
+		return c.notCommitted(err)
 	}
 	go func() {
 		defer endScouting()
@@ -160,6 +206,8 @@ func (p *Publisher) awaitPartition(c *call, s *stall, stalled destination) error
 
 // awaitResult waits for the result of a call that is queued or in an attempt.
 func (p *Publisher) awaitResult(c *call) error {
+	p.waiters.forResult.Add(1)
+	defer p.waiters.forResult.Add(-1)
 	select {
 	case err := <-c.result:
 		return err
@@ -174,6 +222,6 @@ func (p *Publisher) awaitResult(c *call) error {
 		return err
 	case <-time.After(resultGrace):
 		cause := fmt.Errorf("%w, and the transaction did not end in another %v", contextError(c.ctx), resultGrace)
-		return ownError(sessionErrors.OutcomeUnknownError(opPublish, cause))
+		return ownError(sessionErrors.OutcomeUnknownError(opPublish, p.explainUnfinished(c, cause)))
 	}
 }

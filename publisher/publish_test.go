@@ -119,6 +119,8 @@ func TestCallThatCannotBeWrittenJoinsNoTransaction(t *testing.T) {
 				require.ErrorContains(k, err, text)
 				require.True(k, txnsession.IsNotCommitted(err))
 				require.True(k, txnsession.NeverSent(err))
+				mayBeAdded := errors.Is(err, kerr.UnknownTopicOrPartition)
+				require.Equal(k, !mayBeAdded, errors.Is(err, publisher.ErrRejected))
 				require.False(k, txnsession.IsFatal(err))
 				require.Equal(k, before, k.Requests(kmsg.Produce))
 			})
@@ -139,6 +141,21 @@ func TestCallWaitsForATopicOrPartitionThatIsBeingCreated(t *testing.T) {
 		k.requireSuccess(call)
 		k.requireCommitted("added")
 	})
+}
+
+func TestCallLooksUpItsTopicsTogether(t *testing.T) {
+	topics := make([]string, 30)
+	records := make([]*kgo.Record, len(topics))
+	for i := range topics {
+		topics[i] = fmt.Sprint("topic-", i)
+		records[i] = &kgo.Record{Topic: topics[i]}
+	}
+	inBubble(t, func(k *kit) {
+		pub := k.publisher()
+		const roundTrip = 30 * time.Millisecond
+		k.delay(kmsg.Metadata, roundTrip)
+		require.LessOrEqual(k, k.requireSuccess(start(k.Ctx(), pub, records...)), 4*roundTrip)
+	}, txntest.SeedTopics(1, topics...))
 }
 
 func TestRejectedRecordAndPanicFailOnlyTheirOwnCalls(t *testing.T) {

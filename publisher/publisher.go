@@ -7,9 +7,8 @@ import (
 	"sync"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
@@ -17,13 +16,11 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// transactionalIDs is the size of a publisher's pool. Most of the IDs are a reserve: an ID that has written to a
-// stalled partition can begin no transaction until that partition has accepted its marker.
-const transactionalIDs = 32
-
 // Publisher commits the records of concurrent calls in shared transactions. Create one per
 // process with [New]. It is safe for concurrent use.
 type Publisher struct {
+	prefix     string
+	tc         *transport.Client
 	pool       *txnsession.Pool
 	preview    *writer.Preview
 	quarantine *quarantine
@@ -31,8 +28,9 @@ type Publisher struct {
 	buffer     *buffer
 	queue      *queue
 	runner     *runner
-	log        kgo.Logger
 	timeout    time.Duration // RecordDeliveryTimeout; 0 for none
+	waiters    waiters
+	lifecycle  lifecycle
 
 	mu            sync.Mutex // guards what follows
 	isInitialized bool
@@ -41,52 +39,58 @@ type Publisher struct {
 	drained       chan struct{} // closed when isClosed is true and calls is 0
 }
 
-// New returns a publisher with the transactional IDs prefix-0 to prefix-31. It does no I/O;
-// Initialize does. Give each process its own prefix, and the same one after a restart, as for
-// [txnsession.NewPool].
+// New returns a publisher with the transactional IDs prefix-0 to prefix-31, unless you set
+// [Sessions]. It does no I/O; Initialize does. Give each process its own prefix, and the same one
+// after a restart, as for [txnsession.NewPool].
 func New(nc *netclient.Client, prefix string, opts ...Opt) (*Publisher, error) {
 	const op = "new"
-	var cfg config
+	cfg := config{sessions: defaultSessions}
 	for _, o := range opts {
 		if o == nil {
 			return nil, ownError(&txnsession.Error{Op: op, Err: errors.New("an option is nil")})
 		}
 		o.apply(&cfg)
 	}
-	limits, source, err := door.PackageOf[*producer.Producer]().ReadOptions(cfg.producerOpts)
+	writerOpts, source, err := door.PackageOf[*producer.Producer]().ReadOptions(cfg.producerOpts)
 	if err != nil {
 		return nil, ownError(&txnsession.Error{Op: op, Err: err})
 	}
-	pool, err := txnsession.NewPool(nc, prefix, transactionalIDs, cfg.sessionOpts...)
+	pool, err := txnsession.NewPool(nc, prefix, cfg.sessions, cfg.sessionOpts...)
 	if err != nil {
 		return nil, err
 	}
 
 	tc := door.Of(nc)
-	longestID := fmt.Sprint(prefix, "-", transactionalIDs-1)
+	longestID := fmt.Sprint(prefix, "-", cfg.sessions-1)
+	limits := limitsFor(cfg.sessions)
 	p := &Publisher{
+		prefix:     prefix,
+		tc:         tc,
 		pool:       pool,
-		preview:    writer.NewPreview(tc, longestID, limits, source),
+		preview:    writer.NewPreview(tc, longestID, writerOpts, source),
 		quarantine: newQuarantine(tc.Logger(), prefix),
-		scouts:     newScouts(door.Of(pool).Lending().Done()),
-		buffer:     newBuffer(limits.MaxBufferedRecords, limits.MaxBufferedBytes),
-		log:        tc.Logger(),
-		timeout:    limits.RecordTimeout,
+		scouts:     newScouts(limits, door.Of(pool).Lending().Done()),
+		buffer:     newBuffer(writerOpts.MaxBufferedRecords, writerOpts.MaxBufferedBytes),
+		timeout:    writerOpts.RecordTimeout,
 		drained:    make(chan struct{}),
 	}
-	p.runner = &runner{pool: pool, producerOpts: cfg.producerOpts, quarantine: p.quarantine, scouts: p.scouts}
-	p.queue = &queue{run: p.runner.runShared}
+	p.runner = &runner{pool: pool, tc: tc, producerOpts: cfg.producerOpts, quarantine: p.quarantine, scouts: p.scouts}
+	p.queue = &queue{run: p.runner.runShared, maxRunning: limits.maxRunning}
 	return p, nil
 }
 
 // Initialize takes over the publisher's transactional IDs: it fences their previous owner, and
-// aborts the transactions that are open. Call it before Publish. Its errors are those of
-// [txnsession.Pool.Initialize]. After a success, further calls do nothing.
+// aborts the transactions that are open. Call it before Publish. After a success, further calls
+// do nothing.
+//
+// After an error, call Initialize again or close the publisher. If the error is
+// [txnsession.IsFatal], only a new publisher can succeed.
 func (p *Publisher) Initialize(ctx context.Context) error {
 	began := time.Now()
 	if err := p.pool.Initialize(ctx); err != nil {
-		return err
+		return withoutSessionAdvice(err)
 	}
+	p.lifecycle.reportOpen(p)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.isInitialized {
@@ -105,6 +109,7 @@ func (p *Publisher) Initialize(ctx context.Context) error {
 // in any case. Close is idempotent, and does not close the netclient.
 func (p *Publisher) Close(ctx context.Context) error {
 	p.rejectNewCalls()
+	defer p.lifecycle.reportClose(p)
 	bounded, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	select {
@@ -113,6 +118,30 @@ func (p *Publisher) Close(ctx context.Context) error {
 	case <-bounded.Done():
 		return p.pool.Close(bounded) // the aborts get 2 s, and are not logged as forgotten commits
 	}
+}
+
+// Err returns why the publisher has stopped for good, or nil. It sends no request and does not
+// block, so a readiness probe can call it.
+//
+//   - After Close has begun, the error matches [txnsession.ErrClosed].
+//   - Otherwise it is [txnsession.IsFatal]. With [txnsession.IsFenced], another process has taken
+//     over the prefix. An idle publisher notices that within 20 s.
+//
+// Err is nil before Initialize, and during an outage, from which the publisher recovers
+// automatically.
+func (p *Publisher) Err() error {
+	p.mu.Lock()
+	isClosed := p.isClosed
+	p.mu.Unlock()
+	if isClosed {
+		return ownError(&txnsession.Error{Op: opStopped, State: txnsession.StateClosed, Err: errClosed})
+	}
+	stopped, ok := errors.AsType[*txnsession.Error](door.Of(p.pool).Stopped())
+	if !ok {
+		return nil
+	}
+	stopped.Op = opStopped // each call of Stopped returns a new error
+	return ownError(stopped)
 }
 
 func (p *Publisher) rejectNewCalls() {

@@ -3,7 +3,6 @@ package publisher
 import (
 	"cmp"
 	"errors"
-	"fmt"
 	"sync"
 	"time"
 
@@ -63,8 +62,9 @@ type stall struct {
 	firstScoutAt time.Time     // used only by the call that has the turn
 
 	// quarantine.mu guards what follows.
-	reason   error // what the last stalled attempt was waiting for; may be nil
-	warnedAt time.Time
+	lastCause cause // what the last stalled attempt was waiting for
+	warnedAt  time.Time
+	demand    demand
 }
 
 func newStall() *stall {
@@ -164,8 +164,9 @@ func (q *quarantine) find(destinations []destination) (found *stall, at destinat
 }
 
 // report records what a stalled attempt is waiting for, and logs those of its partitions that stay in quarantine.
-func (q *quarantine) report(overdue []destination, reason error) {
+func (q *quarantine) report(overdue []destination, reasons waitReasons) {
 	for _, d := range overdue {
+		_, reason := reasons.of(d)
 		isWarningDue := q.recordReason(d, reason)
 		if isWarningDue {
 			q.log.Log(kgo.LogLevelWarn, "a partition has stalled, and its calls of Publish wait; check its leader and its in-sync replicas",
@@ -182,7 +183,13 @@ func (q *quarantine) recordReason(d destination, reason error) (isWarningDue boo
 	if s == nil {
 		return false
 	}
-	s.reason = reason
+	s.demand.note(d)
+	isOfLeader := q.partitions[d.Partition] == nil
+	_, hasErrorCode := errors.AsType[*kerr.Error](reason)
+	concernsAllCalls := !isOfLeader || !hasErrorCode
+	if concernsAllCalls {
+		s.lastCause = newCause(reason)
+	}
 	isWarningDue = time.Since(s.since) >= firstWarningDelay && time.Since(s.warnedAt) >= warningInterval
 	if isWarningDue {
 		s.warnedAt = time.Now()
@@ -190,16 +197,20 @@ func (q *quarantine) recordReason(d destination, reason error) (isWarningDue boo
 	return isWarningDue
 }
 
-// explain adds the stalled partition among a call's destinations, if any, to the error that ends the call's wait.
-func (q *quarantine) explain(err error, destinations []destination) error {
-	s, d := q.find(destinations)
-	if s == nil {
-		return err
-	}
+// causeFor returns the stalled one among a call's destinations, and the cause of its stall. If several have stalled, it
+// prefers one whose cause is known: the others may only have been in the same transaction.
+func (q *quarantine) causeFor(destinations []destination) (at destination, last cause, isStalled bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if s.reason == nil {
-		return fmt.Errorf("%w; %v has stalled", err, d)
+	for _, d := range destinations {
+		s := q.stallOfLocked(d)
+		if s == nil {
+			continue
+		}
+		isBetter := !isStalled || s.lastCause.supersedes(last)
+		if isBetter {
+			at, last, isStalled = d, s.lastCause, true
+		}
 	}
-	return fmt.Errorf("%w; %v has stalled; last attempt: %w", err, d, s.reason)
+	return at, last, isStalled
 }

@@ -6,9 +6,6 @@ import (
 )
 
 const (
-	// maxRunning is how many groups from the queue run concurrently. With more, the groups are smaller, and the
-	// brokers spend their time on transactions instead of records.
-	maxRunning = 4
 	// maxGroupBytes limits a group, and with it the work that a failure repeats. A larger call runs alone.
 	maxGroupBytes = 512 << 10
 	// recordOverhead is added to the size of each record, so that maxGroupBytes also limits their number.
@@ -19,7 +16,8 @@ const (
 // that have arrived meanwhile become the next group. Groups thus grow with the load.
 type queue struct {
 	// run runs a group. It calls makeRoom, at least once, when the group no longer counts as running.
-	run func(group []*call, makeRoom func())
+	run        func(group []*call, makeRoom func())
+	maxRunning int
 
 	mu      sync.Mutex // guards what follows
 	waiting []*call    // oldest first
@@ -46,6 +44,12 @@ func (q *queue) remove(c *call) bool {
 	return true
 }
 
+func (q *queue) len() int {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return len(q.waiting)
+}
+
 func (q *queue) makeRoom() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -54,7 +58,7 @@ func (q *queue) makeRoom() {
 }
 
 func (q *queue) startGroupsLocked() {
-	for q.running < maxRunning && len(q.waiting) > 0 {
+	for q.running < q.maxRunning && len(q.waiting) > 0 {
 		n := groupLen(q.waiting)
 		group := slices.Clone(q.waiting[:n])
 		q.waiting = slices.Delete(q.waiting, 0, n)

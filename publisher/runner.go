@@ -2,21 +2,25 @@ package publisher
 
 import (
 	"errors"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
 // runner makes attempts for groups of calls, and decides what each attempt's result means for its calls.
 type runner struct {
 	pool         *txnsession.Pool
+	tc           *transport.Client
 	producerOpts []kgo.ProducerOpt
 	quarantine   *quarantine
 	scouts       *scouts
 	avoided      avoidedPartitions
 	latency      ackLatency
+	commits      atomic.Int64
 }
 
 // outsideQueue is the makeRoom of halves and scouts, which do not count toward maxRunning.
@@ -53,6 +57,7 @@ func (r *runner) runScout(c *call) {
 func (r *runner) newAttempt(group []*call, makeRoom func()) *attempt {
 	return &attempt{
 		group:        group,
+		tc:           r.tc,
 		producerOpts: r.producerOpts,
 		quarantine:   r.quarantine,
 		scouts:       r.scouts,
@@ -72,15 +77,21 @@ func (r *runner) newAttempt(group []*call, makeRoom func()) *attempt {
 // broker rejects a whole batch. Halving finds one bad call among n in about 2*log2(n) transactions.
 func (r *runner) settle(group []*call, err error) {
 	switch {
-	case err == nil, errors.Is(err, errStartOver):
+	case err == nil:
+		r.commits.Add(1)
+		finishAll(group, nil)
+	case errors.Is(err, errStartOver):
 		finishAll(group, err)
 	case mayBeCommitted(err): // another attempt could commit the records twice
 		finishAll(group, ownError(sessionErrors.OutcomeUnknownError(opPublish, err)))
 	case door.Of(r.pool).Stopped() != nil: // each call then reports why the pool has stopped
 		finishAll(group, errStartOver)
 	case len(group) == 1:
-		finishAll(group, group[0].notCommitted(err))
+		finishAll(group, markIfRejected(group[0].notCommitted(err)))
 	default:
+		for _, c := range group {
+			c.lastCause = newCause(errSharedFailure)
+		}
 		half := len(group) / 2
 		go r.runShared(group[:half], outsideQueue)
 		go r.runShared(group[half:], outsideQueue)

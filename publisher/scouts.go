@@ -6,11 +6,6 @@ import (
 )
 
 const (
-	// maxScouts limits the sessions that all scouts hold, and leaves the rest to healthy calls.
-	maxScouts = 24
-	// While manyScouts run, no partition gets a second one. Five stalled partitions would otherwise reach maxScouts, and a
-	// healthy partition that is put in quarantine later would get no scout to release it.
-	manyScouts = 8
 	// A partition's next scout follows the last one after firstScoutDelay, plus scoutDelayFactor times the time since
 	// the first one. The last scout's own ID may be what is stuck, but each further scout can tie up another ID.
 	firstScoutDelay  = 500 * time.Millisecond
@@ -20,11 +15,12 @@ const (
 // scouts decides when a call that waits for a stalled partition may try it, in a transaction of its own.
 type scouts struct {
 	running chan struct{}   // holds a value for each scout that has not released its session
+	many    int             // see limits.manyScouts
 	stopped <-chan struct{} // closed when the pool has stopped
 }
 
-func newScouts(stopped <-chan struct{}) *scouts {
-	return &scouts{running: make(chan struct{}, maxScouts), stopped: stopped}
+func newScouts(l limits, stopped <-chan struct{}) *scouts {
+	return &scouts{running: make(chan struct{}, l.maxScouts), many: l.manyScouts, stopped: stopped}
 }
 
 // await waits until the caller is the next scout of s. The scout calls end when it has released its session.
@@ -84,7 +80,7 @@ func (sc *scouts) awaitNext(delay time.Duration, ended <-chan struct{}) {
 			return
 		case <-time.After(delay):
 		}
-		if len(sc.running) < manyScouts {
+		if len(sc.running) < sc.many {
 			return
 		}
 	}

@@ -150,6 +150,10 @@ func (*fakeCluster) BrokerMetadata(node int32) kgo.BrokerMetadata {
 
 func (c *fakeCluster) Warnings() *transport.Warnings { return &c.warnings }
 
+func (*fakeCluster) Unreachable() error               { return nil }
+func (*fakeCluster) Throttled(int32) error            { return nil }
+func (*fakeCluster) CoordinatorObstacle(string) error { return nil }
+
 func (c *fakeCluster) NoteRetry(transport.Retry) { c.notedRetries.Add(1) }
 
 func (c *fakeCluster) ReportRetry(r transport.Retry) {

@@ -27,6 +27,7 @@ func (p *partition) findLeader() {
 	leader, err := int32(-1), error(nil)
 	switch {
 	case metadata == nil:
+		err = errNoMetadata
 	case metadata.Err != nil:
 		err = metadata.Err
 	case int(p.id) < len(metadata.Partitions):

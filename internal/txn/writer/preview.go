@@ -1,9 +1,12 @@
 package writer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -122,24 +125,51 @@ func (p *Preview) Destination(r *kgo.Record) (Destination, error) {
 	return d, nil
 }
 
+// LoadTopics requests the topics of records that are not known yet, all together, and waits until that request has
+// ended or ctx is done. It leaves a lone topic, and all failures, to AwaitDestination.
+func (p *Preview) LoadTopics(ctx context.Context, records []kgo.Record) {
+	unknown := make(map[string]struct{})
+	for i := range records {
+		name := records[i].Topic
+		if metadata := p.cluster.CachedTopic(name); metadata == nil || metadata.Err != nil {
+			unknown[name] = struct{}{}
+		}
+	}
+	if len(unknown) < 2 {
+		return
+	}
+	select {
+	case <-p.cluster.RefreshTopics(slices.Collect(maps.Keys(unknown))...):
+	case <-ctx.Done():
+	}
+}
+
 // AwaitDestination is Destination, but requests metadata. Like a writer, it waits for a missing topic or partition for
 // UnknownTopicRetries, and for the brokers until ctx is done.
 func (p *Preview) AwaitDestination(ctx context.Context, r *kgo.Record) (Destination, error) {
+	ofTopic := func(err error) error { return fmt.Errorf("topic %q: %w", r.Topic, err) }
 	var failures lookupFailures
+	last := errNoMetadata
 	for try := 1; ; try++ {
 		d, err := p.lookUp(ctx, r)
 		if err == nil {
 			return d, nil
 		}
-		err = fmt.Errorf("topic %q: %w", r.Topic, err)
+		wasInterrupted := ctx.Err() != nil && errors.Is(err, ctx.Err())
+		if wasInterrupted {
+			last = cmp.Or(transport.LastAttempt(err), last)
+			break
+		}
 		isFinal := failures.add(err, &p.opts)
 		if isFinal {
-			return Destination{}, transport.DeniedTopic(err, kmsg.ACLOperationWrite, r.Topic)
+			return Destination{}, transport.DeniedTopic(ofTopic(err), kmsg.ACLOperationWrite, r.Topic)
 		}
+		last = err
 		if !wait.Sleep(ctx, limitedBackoff(p.backoffFn, try)) {
-			return Destination{}, withLastAttempt(contextError(ctx), err)
+			break
 		}
 	}
+	return Destination{}, withLastAttempt(contextError(ctx), ofTopic(cmp.Or(p.cluster.Unreachable(), last)))
 }
 
 // lookUp requests the metadata that the cache lacks for r, and then returns r's destination.
@@ -154,6 +184,32 @@ func (p *Preview) lookUp(ctx context.Context, r *kgo.Record) (Destination, error
 		return Destination{}, err
 	}
 	return p.Destination(r)
+}
+
+// Throttled returns the error of the first broker that leads one of the destinations and delays the client, or nil.
+func (p *Preview) Throttled(destinations []Destination) error {
+	for _, d := range destinations {
+		for _, leader := range p.leadersOf(d) {
+			if err := p.cluster.Throttled(leader); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// leadersOf returns the brokers to which a record for d may go.
+func (p *Preview) leadersOf(d Destination) (leaders []int32) {
+	if d.Index >= 0 {
+		return []int32{d.Leader}
+	}
+	if metadata := p.cluster.CachedTopic(d.Topic); metadata != nil {
+		for i := range metadata.Partitions {
+			leaders = append(leaders, metadata.Partitions[i].Leader)
+		}
+	}
+	slices.Sort(leaders)
+	return slices.Compact(leaders)
 }
 
 // IsMissing reports whether the brokers have last said that the topic does not exist.

@@ -243,7 +243,7 @@ func requestMetadata(ctx context.Context, c cluster, topic string, missing *noPa
 	return missing
 }
 
-var errNoMetadata = errors.New("no broker responded to the Metadata request for the topic")
+var errNoMetadata = errors.New("no broker has responded to the Metadata request for the topic yet")
 
 // placeWaiting chooses partitions for the records that have waited for the topic.
 func (w *Writer) placeWaiting(t *topic, tx *transaction) {

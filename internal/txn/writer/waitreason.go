@@ -38,18 +38,28 @@ func (p *partition) waitReason() waitReason {
 	if len(p.batches) == 0 {
 		return waitReason{}
 	}
+	w := p.tx.w
 	switch b := p.batches[0]; {
 	case p.lastFailure.err != nil:
 		return p.lastFailure
 	case b.state == batchSent:
-		return waitReason{noResponseError(b.req.sink.node), b.req.since}
+		node := b.req.sink.node
+		return waitReason{cmp.Or[error](w.cluster.Throttled(node), noResponseError(node)), b.req.since}
 	case p.own == owning, !p.accepted && p.tx.news.step == stepRegistering:
-		return waitReason{errNotAdded, b.since}
+		obstacle := w.cluster.CoordinatorObstacle(w.transactionalID)
+		if obstacle == nil {
+			return waitReason{errNotAdded, b.since}
+		}
+		// The obstacle is not wrapped, because its error code would classify the caller's error.
+		return waitReason{fmt.Errorf("%w: %s", errNotAdded, obstacle.Error()), b.since}
 	}
 	return waitReason{}
 }
 
-var errMetadataPending = errors.New("no broker has responded to the Metadata request for the topic yet")
+// waitReason returns why the records that wait for t's metadata do so. There must be some.
+func (t *topic) waitReason(w *Writer) waitReason {
+	return waitReason{cmp.Or(w.cluster.Unreachable(), t.waitErr, errNoMetadata), t.waiting[0].since}
+}
 
 // waitReason returns the reason for the transaction's longest wait.
 func (tx *transaction) waitReason() waitReason {
@@ -70,26 +80,34 @@ func (tx *transaction) waitReason() waitReason {
 	}
 	for _, t := range tx.w.topics {
 		if t.waitingTx == tx && (oldest.err == nil || t.waiting[0].since.Before(oldest.since)) {
-			oldest = waitReason{t.errorf(cmp.Or(t.waitErr, errMetadataPending)), t.waiting[0].since}
+			oldest = t.waitReason(tx.w)
+			oldest.err = t.errorf(oldest.err)
 		}
 	}
 	return oldest
 }
 
-// Unwritten returns the partitions that have records without a result, and why the oldest of those records waits.
-// reason is nil if that is unknown.
-func (w *Writer) Unwritten() (partitions []coordinator.Partition, reason error) {
+// Unwritten returns the partitions that have records without a result, and why each of them waits. A reason is nil if it
+// is unknown. Records that wait for their topic's metadata are listed under the index -1. oldest is the reason for the
+// longest of these waits.
+func (w *Writer) Unwritten() (reasons map[coordinator.Partition]error, oldest error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.tx == nil {
 		return nil, nil
 	}
+	reasons = make(map[coordinator.Partition]error)
 	for _, p := range w.tx.partitions {
 		if len(p.batches) > 0 {
-			partitions = append(partitions, p.key())
+			reasons[p.key()] = p.waitReason().err
 		}
 	}
-	return partitions, w.tx.waitReason().err
+	for _, t := range w.topics {
+		if t.waitingTx == w.tx {
+			reasons[coordinator.Partition{Topic: t.name, Index: -1}] = t.waitReason(w).err
+		}
+	}
+	return reasons, w.tx.waitReason().err
 }
 
 // logWait logs when records have been waiting for a long time, and when that wait ends.

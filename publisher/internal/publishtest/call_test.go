@@ -16,6 +16,7 @@ type flaw string
 const (
 	noFlaw       flaw = ""
 	nilRecord    flaw = "nil record"
+	illegalTopic flaw = "illegal topic name"
 	oversized    flaw = "oversized record"
 	rejected     flaw = "rejected record"
 	missingTopic flaw = "missing topic"
@@ -24,6 +25,7 @@ const (
 
 // call is one call of Publish, and what came of it.
 type call struct {
+	process     *process
 	caller      string
 	name        string
 	flaw        flaw
@@ -102,7 +104,7 @@ func (p *plan) drawCall(rng *rand.Rand, caller, name string) *call {
 		c.cancelAfter = 1 + upTo(rng, pick(rng, 2*p.Latency, 10*p.Latency, 2*time.Second))
 	}
 	if chance(rng, p.FlawPercent) {
-		c.flaw = pick(rng, nilRecord, oversized, rejected, rejected, missingTopic, hookPanic)
+		c.flaw = pick(rng, nilRecord, illegalTopic, oversized, rejected, rejected, missingTopic, hookPanic)
 		c.spoil(rng.IntN(len(c.records)))
 	}
 	return c
@@ -114,6 +116,8 @@ func (c *call) spoil(i int) {
 	switch c.flaw {
 	case nilRecord:
 		c.records[i] = nil
+	case illegalTopic:
+		r.Topic = strings.Repeat("t", 250)
 	case oversized:
 		r.Key = []byte(strings.Repeat("k", maxBatchBytes))
 	case rejected:
@@ -139,6 +143,7 @@ func (panickingHook) OnProduceRecordBuffered(r *kgo.Record) {
 
 // publish makes the call, and adds it to the world's history.
 func (p *process) publish(c *call) {
+	c.process = p
 	for _, r := range c.records {
 		if r != nil {
 			c.contents = append(c.contents, p.plan.contentOf(r))

@@ -3,6 +3,7 @@ package publishtest_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -10,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/readback"
+	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -17,6 +19,7 @@ import (
 const resultGrace = 10 * time.Second
 
 var errorOfFlaw = map[flaw]error{
+	illegalTopic: kerr.InvalidTopicException,
 	oversized:    kerr.MessageTooLarge,
 	rejected:     kerr.InvalidTimestamp,
 	missingTopic: kerr.UnknownTopicOrPartition,
@@ -69,6 +72,8 @@ func (w *world) checkCause(c *call) {
 	if isOwnFlaw {
 		w.events.add(string(c.flaw))
 	}
+	w.checkRejection(c)
+	w.checkExplanation(c)
 	isOwnCancellation := c.wasCanceled && errors.Is(c.err, context.Canceled)
 	if isOwnCancellation {
 		w.events.add(canceledCall)
@@ -82,6 +87,23 @@ func (w *world) checkCause(c *call) {
 	isTurnedAway := c.after != serving && c.ended.Equal(c.began) && errors.Is(c.err, txnsession.ErrClosed)
 	require.True(w, isOwnFlaw || isOwnCancellation || isTurnedAway, "%v has failed without a fault", c)
 	require.True(w, txnsession.IsNotCommitted(c.err), "%v is in doubt without a fault", c)
+}
+
+// checkRejection requires that ErrRejected matches if, and only if, a call has failed because of its own bad record.
+func (w *world) checkRejection(c *call) {
+	isBadRecord := c.flaw == illegalTopic || c.flaw == oversized || c.flaw == rejected
+	failedForIt := isBadRecord && errors.Is(c.err, errorOfFlaw[c.flaw])
+	failedForNil := c.flaw == nilRecord && strings.Contains(c.err.Error(), "is nil")
+	isRejected := errors.Is(c.err, publisher.ErrRejected)
+	require.Equal(w, failedForIt || failedForNil, isRejected, "ErrRejected is wrong for %v", c)
+	require.True(w, !isRejected || txnsession.IsNotCommitted(c.err), "%v is rejected, but may be committed", c)
+}
+
+// checkExplanation requires that a canceled call says what it was waiting for.
+func (w *world) checkExplanation(c *call) {
+	isBare := strings.HasSuffix(c.err.Error(), "is not committed: "+context.Canceled.Error())
+	hasWaited := c.ended.Sub(c.began) > 0
+	require.False(w, isBare && hasWaited, "%v names no cause", c)
 }
 
 // readCommitted waits until no transaction is open, and returns what a franz-go consumer sees, by content.

@@ -7,7 +7,8 @@
 //
 // A read_committed consumer must then see each call whole or not at all, as Publish has reported: once, at the
 // reported offsets, and in its goroutine's order. Without faults no good call may fail, and after the faults every
-// call must succeed again.
+// call must succeed again. ErrRejected must match exactly the calls that have failed for a bad record of their own, a
+// canceled call must say what it was waiting for, and the metrics must add up to the calls' results.
 //
 // An offline partition loses markers, as in Kafka 4.4. The checks make no exception for that. Instead, the seeds
 // avoid the cases that no client can repair, which docs/lost-markers.md lists: see drawPlan and takeOffline.

@@ -16,6 +16,8 @@ const (
 	maxBatchBytes = 2048
 )
 
+var sessionCounts = []int{1, 2, 5, 32, 64}
+
 var topics = []string{"orders", "payments"}
 
 // fate is what happens to a seed's first publisher.
@@ -35,6 +37,7 @@ type plan struct {
 	Latency time.Duration // of each response
 	Timeout time.Duration // of a transaction
 
+	Sessions      int
 	Callers       int
 	FlawPercent   int // of the calls
 	CancelPercent int
@@ -57,6 +60,7 @@ func drawPlan(rng *rand.Rand) plan {
 		Brokers:          pick(rng, 1, 3, 3),
 		Latency:          pick(rng, time.Millisecond, 2*time.Millisecond, 20*time.Millisecond),
 		Timeout:          pick(rng, 3*time.Second, 10*time.Second),
+		Sessions:         pick(rng, sessionCounts...),
 		Callers:          pick(rng, 1, 8, 12, 16, 24),
 		FlawPercent:      pick(rng, 0, 5, 20),
 		CancelPercent:    pick(rng, 0, 10, 40),
@@ -110,7 +114,11 @@ func (p *plan) publisherOpts() []publisher.Opt {
 	if p.ChoosesPartition {
 		opts = append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	}
-	return []publisher.Opt{publisher.ProducerOpts(opts...), publisher.SessionOpts(txnsession.TransactionTimeout(p.Timeout))}
+	return []publisher.Opt{
+		publisher.Sessions(p.Sessions),
+		publisher.ProducerOpts(opts...),
+		publisher.SessionOpts(txnsession.TransactionTimeout(p.Timeout)),
+	}
 }
 
 func pick[T any](rng *rand.Rand, values ...T) T { return values[rng.IntN(len(values))] }

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"go.uber.org/goleak"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -26,6 +27,7 @@ const (
 	passedSeed          = "passed seed"
 	sharedInWave        = "shared transaction"
 	canceledCall        = "canceled call"
+	repeatedCall        = "repeated call"
 	fencedCall          = "fenced call"
 	unknownOutcome      = "unknown outcome"
 	unknownButCommitted = "unknown but committed"
@@ -37,9 +39,9 @@ const (
 
 // requiredEvents must all happen in a run of defaultSeeds or more. Otherwise the run would prove too little.
 var requiredEvents = []string{
-	sharedInWave, canceledCall, fencedCall,
+	sharedInWave, canceledCall, repeatedCall, fencedCall,
 	lostRequest, lostProduceResponse, lostEndTxnResponse,
-	string(nilRecord), string(oversized), string(rejected), string(missingTopic), string(hookPanic),
+	string(nilRecord), string(illegalTopic), string(oversized), string(rejected), string(missingTopic), string(hookPanic),
 	string(cut), string(blackhole), string(nodeKill), string(nodeFreeze), string(markerStall), string(offline),
 	string(closed), string(killed), string(takenOver),
 }
@@ -65,6 +67,9 @@ func TestEachCallIsWholeOrAbsentAsReported(t *testing.T) {
 	var required []string
 	if events[passedSeed] >= defaultSeeds {
 		required = append(required, requiredEvents...)
+		for _, n := range sessionCounts {
+			required = append(required, fmt.Sprint(n, " sessions"))
+		}
 	}
 	if events[passedSeed] >= manySeeds {
 		required = append(required, rareEvents...)
@@ -99,7 +104,11 @@ func (w *world) run() {
 	for _, c := range w.calls {
 		w.checkResult(c)
 	}
+	for _, p := range w.processes {
+		p.checkMetrics()
+	}
 	w.countLosses()
+	w.events.add(fmt.Sprint(w.plan.Sessions, " sessions"))
 	w.events.add(passedSeed)
 }
 
@@ -107,6 +116,7 @@ func (w *world) run() {
 func (w *world) runWaves(first, last *process) {
 	w.isLossy.Store(true)
 	defer w.isLossy.Store(false)
+	defer door.Of(w.cluster).EndOutdatedResponses()
 	first.startCallers(w.rng, 0)
 	for wave := range waves {
 		close(w.waveBegun[wave])
@@ -124,7 +134,7 @@ func (w *world) runWaves(first, last *process) {
 
 // publishBurst makes so many concurrent calls that some must share a transaction.
 func (p *process) publishBurst() []*call {
-	calls := make([]*call, 8)
+	calls := make([]*call, max(8, p.plan.Sessions/4))
 	for i := range calls {
 		calls[i] = plainCall(fmt.Sprint(p.name, "-burst-", i))
 		p.running.Go(func() { p.publish(calls[i]) })

@@ -15,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -105,6 +106,7 @@ type process struct {
 	name  string
 	net   *faultnet.Net
 	pub   *publisher.Publisher
+	meter *meter
 	phase atomic.Int32
 }
 
@@ -113,11 +115,12 @@ func (w *world) newProcess(name string) *process {
 	kit := &testkit.Kit{T: w.T, Seeds: w.cluster.ListenAddrs(), Dial: testkit.DialerOf(w.T, w.cluster.Opts())}
 	kit.NewNet()
 	w.injectLosses(kit.Net)
-	nc := kit.Client(kgo.WithHooks(panickingHook{}), kgo.WithLogger(&w.log))
+	meter := newMeter()
+	nc := kit.Client(netclient.WithHooks(panickingHook{}, meter), kgo.WithLogger(&w.log))
 	pub, err := publisher.New(nc, "p", w.plan.publisherOpts()...)
 	require.NoError(w, err)
 	w.Cleanup(func() { _ = pub.Close(context.Background()) })
-	p := &process{world: w, name: name, net: kit.Net, pub: pub}
+	p := &process{world: w, name: name, net: kit.Net, pub: pub, meter: meter}
 	w.processes = append(w.processes, p)
 	return p
 }

@@ -1,0 +1,83 @@
+package publisher_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/publisher"
+)
+
+func TestSessionsSetsTheIDsAndTheRunningGroups(t *testing.T) {
+	for sessions, running := range map[int]int{1: 1, 8: 1, 9: 2, 32: 4, 64: 8} {
+		t.Run(fmt.Sprint(sessions), func(t *testing.T) {
+			inBubble(t, func(k *kit) {
+				pub := k.publisherWith(publisher.Sessions(sessions))
+				require.Equal(k, sessions, pub.Pool().Stats().Idle)
+				k.unblock = make(chan struct{})
+				var calls []<-chan result
+				for range 10 {
+					calls = append(calls, start(k.Ctx(), pub, record(0, "block")))
+				}
+				require.Equal(k, running, pub.Stats().InTransaction)
+				close(k.unblock)
+				k.requireSuccess(calls...)
+			})
+		})
+	}
+}
+
+func TestSessionsMustBePositive(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		for _, n := range []int{0, -1} {
+			_, err := publisher.New(k.nc, prefix, publisher.Sessions(n))
+			require.ErrorContains(k, err, "at least 1")
+		}
+	})
+}
+
+func TestFewSessionsRecoverFromAStall(t *testing.T) {
+	for _, sessions := range []int{1, 2} {
+		t.Run(fmt.Sprint(sessions), func(t *testing.T) {
+			inBothVersions(t, func(k *kit) {
+				pub := k.publisherWith(publisher.Sessions(sessions))
+				restore := k.takeSickPartitionOffline()
+				calls, values := k.startMany(pub, sick, 20)
+				time.Sleep(20 * time.Second) // the bubble's clock
+				restore()
+				k.requireSuccess(calls...)
+				k.requireCommitted(values...)
+			})
+		})
+	}
+}
+
+// The halves of failed groups wait for the one session. If that wait made them start over, they would meet the
+// rejected calls again.
+func TestOneSessionSortsOutManyRejectedCalls(t *testing.T) {
+	inBothVersions(t, func(k *kit) {
+		pub := k.publisherWith(publisher.Sessions(1))
+		bad := rejectedRecord(k.Kit)
+		k.cacheMetadata(bad.Topic)
+		k.delay(faultnet.Any, 30*time.Millisecond)
+		ctx, cancel := context.WithTimeout(k.Context(), 10*time.Minute)
+		defer cancel()
+		var good, rejected []<-chan result
+		for range 20 {
+			rejected = append(rejected, start(ctx, pub, &kgo.Record{Topic: bad.Topic, Value: bad.Value}))
+			for range 4 {
+				good = append(good, start(ctx, pub, record(0, "")))
+			}
+		}
+		k.Log("the last good call took", k.requireSuccess(good...))
+		for _, call := range rejected {
+			require.True(k, errors.Is((<-call).err, publisher.ErrRejected))
+		}
+	})
+}
