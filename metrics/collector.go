@@ -12,6 +12,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/outbox"
+	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
@@ -21,8 +22,8 @@ import (
 // modules that use only its exported API, so they need no release when a metric is added. The names of
 // metrics and labels are part of that API.
 //
-// Gauges are read from the running sessions, pools, loops and views at each export. A stored gauge could
-// outlive its subject, and keep reporting the last value of a loop that has stopped.
+// Gauges are read from the running sessions, pools, publishers, loops and views at each export. A stored
+// gauge could outlive its subject, and keep reporting the last value of a loop that has stopped.
 
 // Collector is a hook that collects metrics. Create one with New, and pass it to netclient.WithHooks,
 // for any number of netclients. It is safe for concurrent use.
@@ -35,17 +36,18 @@ type Collector struct {
 
 	observe func(Sample)
 
-	mu       sync.Mutex // guards what follows; never held while a session, pool, loop, member, relay or view is called
-	counts   counts
-	retries  map[int16]float64                // the number of retries, by API key
-	dropped  map[string]float64               // the number of dropped records, by cause
-	sessions map[*txnsession.Session]struct{} // the sessions that are in a transaction
-	pools    map[*txnsession.Pool]struct{}
-	loops    map[*txnloop.Loop]struct{}
-	members  map[member.Observed]string // the group's name for each running member
-	groups   map[string]*group          // the groups with a running loop or sink
-	relays   map[string]*relayGroup
-	views    map[state.AnyView]time.Time // when each running view's Run began
+	mu         sync.Mutex // guards what follows; never held while a session, pool, publisher, loop, member, relay or view is called
+	counts     counts
+	retries    map[int16]float64                // the number of retries, by API key
+	dropped    map[string]float64               // the number of dropped records, by cause
+	sessions   map[*txnsession.Session]struct{} // the sessions that are in a transaction
+	pools      map[*txnsession.Pool]struct{}
+	publishers map[string]*publisherGroup // by prefix
+	loops      map[*txnloop.Loop]struct{}
+	members    map[member.Observed]string // the group's name for each running member
+	groups     map[string]*group          // the groups with a running loop or sink
+	relays     map[string]*relayGroup
+	views      map[state.AnyView]time.Time // when each running view's Run began
 }
 
 // New returns a collector. observe, if not nil, is passed each observation of a histogram. It must be
@@ -79,6 +81,11 @@ func (c *Collector) Gather() []Sample {
 		g.gather(all, name)
 		relays = slices.AppendSeq(relays, maps.Keys(g.running))
 	}
+	var publishers []*publisher.Publisher
+	for prefix, g := range c.publishers {
+		g.gather(all, prefix)
+		publishers = slices.AppendSeq(publishers, maps.Keys(g.open))
+	}
 	sessions := slices.Collect(maps.Keys(c.sessions))
 	pools := slices.Collect(maps.Keys(c.pools))
 	loops := slices.Collect(maps.Keys(c.loops))
@@ -90,6 +97,9 @@ func (c *Collector) Gather() []Sample {
 	gatherOpen(all, sessions)
 	for _, p := range pools {
 		gatherPool(all, p.Stats())
+	}
+	for _, p := range publishers {
+		gatherPublisher(all, new(p.Stats()))
 	}
 	for _, l := range loops {
 		gatherLoop(all, l.Group(), l.Status())

@@ -51,6 +51,13 @@ const (
 	poolWaiters  = "ktxn.pool.waiters"
 	poolFenced   = "ktxn.pool.fenced"
 
+	publisherCalls        = "ktxn.publisher.calls"
+	publisherCallDuration = "ktxn.publisher.call.duration"
+	publisherWaiters      = "ktxn.publisher.waiters"
+	publisherTransactions = "ktxn.publisher.transactions"
+	publisherRepeated     = "ktxn.publisher.repeated_calls"
+	publisherStalled      = "ktxn.publisher.stalled"
+
 	records          = "ktxn.records"
 	deadLetters      = "ktxn.dead_letters"
 	discardedRecords = "ktxn.discarded_records"
@@ -122,6 +129,17 @@ func Descs() []Desc {
 		gauge(poolSessions, "{session}", "Sessions of a pool, by state: idle, acquired or restoring.", "pool", "state"),
 		gauge(poolWaiters, "{caller}", "Callers that wait for a session of a pool.", "pool"),
 		gauge(poolFenced, "", "1 if another process has taken over the transactional IDs of a pool.", "pool"),
+
+		counter(publisherCalls, "{call}", "Finished calls of Publish, by result: committed, rejected, not_committed or unknown.", "publisher", "result"),
+		{
+			Name: publisherCallDuration, Unit: "s", Kind: Histogram, Labels: []string{"publisher", "result"},
+			Help:    "Duration of the calls of Publish, by result.",
+			Buckets: []float64{0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60},
+		},
+		gauge(publisherWaiters, "{caller}", "Running calls of Publish, by what they wait for: metadata, partition, buffer, queue or transaction.", "publisher", "reason"),
+		counter(publisherTransactions, "{transaction}", "Transactions that a publisher has committed. Divide its committed calls by this for the calls per transaction.", "publisher"),
+		counter(publisherRepeated, "{call}", "Calls of Publish whose records were written again, because a transaction failed or stalled.", "publisher"),
+		gauge(publisherStalled, "", "1 for a partition that has stopped acknowledging a publisher's records.", "publisher", "topic", "partition"),
 
 		counter(records, "{record}", "Input records that a loop or sink has finished, including rejected ones.", "group"),
 		counter(deadLetters, "{record}", "Records that a loop or sink has written to its dead-letter topic.", "group"),

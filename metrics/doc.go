@@ -1,6 +1,6 @@
-// Package metrics collects the metrics of sessions, pools, share consumers, loops, tables, views, sinks
-// and relays, independently of any monitoring system. Register a [Collector] as a hook, and read it at
-// each export:
+// Package metrics collects the metrics of sessions, pools, publishers, share consumers, loops, tables,
+// views, sinks and relays, independently of any monitoring system. Register a [Collector] as a hook,
+// and read it at each export:
 //
 //	collector := metrics.New(nil) // nil ignores histograms
 //	nc, err := netclient.New(kgo.SeedBrokers(brokers...), netclient.WithHooks(collector))
@@ -20,7 +20,7 @@
 // # When a series exists
 //
 //   - The series of a group, a view or a relay exist while its Run is running.
-//   - The series of a pool exist from a successful Initialize until the pool is closed.
+//   - The series of a pool or a publisher exist from a successful Initialize until it is closed.
 //   - The series of a group's topic or partition exist while it is assigned.
 //   - The time of the last commit appears after the first commit.
 //   - Only the most recently active relay reports the outbox's backlog and failed rows.

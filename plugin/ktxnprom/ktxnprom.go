@@ -6,8 +6,9 @@
 // For traces, or for metrics in OpenTelemetry, use [github.com/ktxn/ktxn/plugin/ktxnotel]. For metrics of
 // connections and bytes, add franz-go's kprom, which can use the same registry.
 //
-// The hook covers every session, pool, share consumer, loop, view, sink and relay of the netclient. The
-// [metrics reference] lists the metrics. The module also includes [alert rules] and a [Grafana dashboard].
+// The hook covers every session, pool, publisher, share consumer, loop, view, sink and relay of the
+// netclient. The [metrics reference] lists the metrics. The module also includes [alert rules] and a
+// [Grafana dashboard].
 //
 // [metrics reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/metrics.md
 // [alert rules]: https://github.com/ktxn/ktxn/blob/main/plugin/ktxnprom/alerts.yml
