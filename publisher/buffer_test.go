@@ -62,6 +62,36 @@ func TestLargeCallsTakeTurnsAndLeaveHalfOfTheBuffer(t *testing.T) {
 	}
 }
 
+func TestWaitingLargeCallKeepsItsPlace(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pub := k.publisher(kgo.MaxBufferedRecords(4))
+		const roundTrip = 50 * time.Millisecond
+		k.delay(kmsg.Produce, roundTrip)
+		var large []<-chan result
+		for range 3 {
+			large = append(large, start(k.Ctx(), pub, record(0, "a"), record(0, "b"), record(0, "c")))
+		}
+		small, _ := k.startMany(pub, 0, 100)
+		require.Less(k, k.requireSuccess(large...), 10*roundTrip)
+		require.Greater(k, k.requireSuccess(small...), 20*roundTrip)
+	})
+}
+
+func TestCanceledCallStopsHoldingUpSmallerOnes(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pub := k.publisher(kgo.MaxBufferedRecords(4))
+		k.delay(kmsg.Produce, 50*time.Millisecond)
+		calls, _ := k.startMany(pub, 0, 3)
+		canceled := start(k.Within(time.Millisecond), pub, record(0, "a"), record(0, "b"))
+		calls = append(calls, start(k.Ctx(), pub, record(0, "c")))
+		require.Equal(k, 2, pub.Stats().WaitingForBuffer, "the last call fits, but must not pass")
+		require.Error(k, (<-canceled).err)
+		synctest.Wait()
+		require.Zero(k, pub.Stats().WaitingForBuffer)
+		k.requireSuccess(calls...)
+	})
+}
+
 // The limits are those of docs/reference/publisher.md. Copies for all callers would take 160 MB.
 func TestHeapOfBlockedCallersStaysWithinTheDocumentedLimit(t *testing.T) {
 	const (

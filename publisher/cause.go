@@ -61,25 +61,29 @@ func commitCause(id string, obstacle error) error {
 // writer.Writer.Unwritten.
 type waitReasons map[coordinator.Partition]error
 
-// of returns why the records for d wait, and where. err is nil if that is unknown.
-func (w waitReasons) of(d destination) (at coordinator.Partition, err error) {
+// of returns why the records for d wait, or nil if that is unknown. If d is no single partition, the error
+// names the one that holds its records up.
+func (w waitReasons) of(d destination) error {
 	if err := w[d.Partition]; err != nil {
-		return d.Partition, err
+		return err
 	}
 	for partition, err := range w {
 		mayBeTheSame := partition.Topic == d.Topic && (d.Index < 0 || partition.Index < 0)
 		if mayBeTheSame && err != nil {
-			return partition, err
+			return fmt.Errorf("%v: %w", destination{Partition: partition}, err)
 		}
 	}
-	return d.Partition, nil
+	return nil
 }
 
 // ofCall returns why the first of destinations waits that has a reason, or nil.
 func (w waitReasons) ofCall(destinations []destination) error {
 	for _, d := range destinations {
-		if at, err := w.of(d); err != nil {
-			return fmt.Errorf("%v: %w", destination{Partition: at}, err)
+		if err := w[d.Partition]; err != nil {
+			return fmt.Errorf("%v: %w", d, err)
+		}
+		if err := w.of(d); err != nil {
+			return err
 		}
 	}
 	return nil
@@ -90,8 +94,11 @@ func (p *Publisher) explain(c *call, err error) error {
 	last := c.lastCause
 	if d, ofStall, isStalled := p.quarantine.causeFor(c.destinations); isStalled {
 		err = fmt.Errorf("%w; %v has stalled", err, d)
-		if !last.supersedes(ofStall) {
+		switch {
+		case !last.supersedes(ofStall):
 			last = ofStall
+		case ofStall.err != nil: // often the reason for what came later, as when the stall has tied up all sessions
+			last.err = fmt.Errorf("%w; later: %w", ofStall.err, last.err)
 		}
 	} else if c.isQueued {
 		err = fmt.Errorf("%w; the call was queued behind other calls' transactions", err)

@@ -221,6 +221,42 @@ func TestErrRejectedMatchesOnlyTheFaultsOfTheRecords(t *testing.T) {
 	}
 }
 
+func TestCallThatARejectedOneCancelsIsNotRejected(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pub := k.publisher(kgo.UnknownTopicRetries(-1))
+		k.takeSickPartitionOffline()
+		ctx, cancel := context.WithCancelCause(k.Ctx()) // as in an errgroup
+		lookingUp := start(ctx, pub, &kgo.Record{Topic: "missing"})
+		stalled := start(ctx, pub, record(sick, ""))
+		rejection := pub.Publish(ctx, record(0, strings.Repeat("x", 2<<20)))
+		require.ErrorIs(k, rejection, publisher.ErrRejected)
+		cancel(rejection)
+		for _, err := range []error{(<-lookingUp).err, (<-stalled).err, pub.Publish(ctx, record(0, ""))} {
+			requireNotCommitted(k, err, context.Canceled)
+			require.ErrorIs(k, err, rejection)
+			require.NotErrorIs(k, err, publisher.ErrRejected)
+		}
+	})
+}
+
+func TestErrorKeepsTheCauseOfAStallThatHasTiedUpAllSessions(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pub := k.publisherWith(publisher.Sessions(1))
+		k.takeBelowMinISR(sick, sick)
+		start(k.Ctx(), pub, record(sick, ""))
+		time.Sleep(time.Second) // the bubble's clock
+		requireNotCommitted(k, pub.Publish(k.Within(2100*time.Millisecond), record(sick, "")), kerr.NotEnoughReplicas)
+	})
+}
+
+func TestErrorOfARecordWithoutAKeyNamesItsPartition(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pub := k.publisher(kgo.RecordPartitioner(kgo.RoundRobinPartitioner()))
+		k.takeBelowMinISR(0, sick)
+		k.requireCause([]error{pub.Publish(k.Within(time.Second), &kgo.Record{Topic: "t"})}, `partition \d of topic "t": NOT_ENOUGH_REPLICAS`)
+	})
+}
+
 func TestFailedInitializeRecommendsNoCallOfASession(t *testing.T) {
 	for _, code := range []*kerr.Error{kerr.TransactionalIDAuthorizationFailed, kerr.CoordinatorLoadInProgress} {
 		t.Run(code.Message, func(t *testing.T) {

@@ -32,6 +32,25 @@ type rejectedError struct{ error }
 func (e rejectedError) Unwrap() error      { return e.error }
 func (rejectedError) Is(target error) bool { return target == ErrRejected }
 
+// blamelessError matches everything that err matches, except ErrRejected. It has no Unwrap, which errors.Is would follow.
+type blamelessError struct{ err error }
+
+func (e blamelessError) Error() string { return e.err.Error() }
+func (e blamelessError) Is(target error) bool {
+	return target != ErrRejected && errors.Is(e.err, target)
+}
+func (e blamelessError) As(target any) bool { return errors.As(e.err, target) }
+
+// withoutOthersRejection keeps err from matching ErrRejected through the cause of its context. In an errgroup, that cause
+// can be the error of another, rejected call.
+func withoutOthersRejection(err error) error {
+	_, isOwn := err.(rejectedError) //nolint:errorlint // only the outermost error is this call's verdict
+	if !isOwn && errors.Is(err, ErrRejected) {
+		return blamelessError{err}
+	}
+	return err
+}
+
 // markIfRejected makes err, the error of a call that has failed alone, match ErrRejected if its records are at fault.
 func markIfRejected(err error) error {
 	if transport.IsUnwritable(err) || errors.Is(err, kerr.InvalidTopicException) {

@@ -9,7 +9,7 @@ type limits struct {
 	// maxRunning is how many groups from the queue run concurrently. With more, the groups are smaller, and the
 	// brokers spend their time on transactions instead of records.
 	maxRunning int
-	// maxScouts limits the sessions that all scouts hold, and leaves the rest to healthy calls. It is at least 1,
+	// maxScouts limits the sessions that all scouts hold, and leaves the rest to other attempts. It is at least 1,
 	// because only a scout ends a quarantine.
 	maxScouts int
 	// While manyScouts run, no partition gets a second one. Five stalled partitions would otherwise reach the

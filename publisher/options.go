@@ -24,9 +24,9 @@ func (o opt) apply(c *config) { o(c) }
 // a reserve for repeated calls, and for the transactions that a stalled partition ties up.
 //
 // Lower n if your ACLs allow only a few IDs. With fewer IDs, fewer stalled partitions make all
-// calls wait, and with one ID, any does. Raise n if large calls or distant brokers keep all
-// running transactions busy, which [Stats.WaitingInQueue] shows. Small calls gain nothing from
-// that, because more transactions cost the brokers more.
+// calls wait, and with up to three IDs, one can. Raise n if large calls or distant brokers keep
+// all running transactions busy, which [Stats.WaitingInQueue] shows. Small calls gain nothing
+// from that, because more transactions cost the brokers more.
 //
 // If n is lower after a crash, the transactions of the IDs that are no longer used stay open
 // until they time out.
@@ -37,7 +37,7 @@ func Sessions(n int) Opt { return opt(func(c *config) { c.sessions = n }) }
 //
 //   - MaxBufferedRecords and MaxBufferedBytes limit the records that the publisher has copied,
 //     for all calls together. A call that needs more than half of a limit counts as half,
-//     and one such call runs at a time.
+//     and waits while another such call has space.
 //   - ProducerLinger and ManualFlushing have no effect, because each transaction is flushed
 //     immediately.
 //   - RecordDeliveryTimeout acts like a deadline of each call's context.

@@ -66,7 +66,7 @@ func (p *Publisher) Publish(ctx context.Context, records ...*kgo.Record) (err er
 		}
 		p.reportCall(c, len(records), began, err)
 	}()
-	err = p.publish(c, records)
+	err = withoutOthersRejection(p.publish(c, records))
 	hasReturned = true
 	return err
 }
@@ -107,6 +107,10 @@ func (p *Publisher) try(c *call) error {
 	}
 	c.isQueued = false
 	if err := p.predictPartitions(c); err != nil {
+		wasCanceled := errors.Is(err, c.ctx.Err())
+		if wasCanceled { // err wraps the context's cause, which says nothing about these records
+			return c.notCommitted(err)
+		}
 		return markIfRejected(c.notCommitted(err))
 	}
 	if s, stalled := p.quarantine.find(c.destinations); s != nil {

@@ -166,7 +166,7 @@ func (q *quarantine) find(destinations []destination) (found *stall, at destinat
 // report records what a stalled attempt is waiting for, and logs those of its partitions that stay in quarantine.
 func (q *quarantine) report(overdue []destination, reasons waitReasons) {
 	for _, d := range overdue {
-		_, reason := reasons.of(d)
+		reason := reasons.of(d)
 		isWarningDue := q.recordReason(d, reason)
 		if isWarningDue {
 			q.log.Log(kgo.LogLevelWarn, "a partition has stalled, and its calls of Publish wait; check its leader and its in-sync replicas",

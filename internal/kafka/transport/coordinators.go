@@ -291,13 +291,20 @@ func (c *Client) Coordinators(ctx context.Context, ids []string) (map[string]int
 // GroupCoordinatorErr returns the error, if any, from the last lookup of a group's
 // coordinator.
 func (c *Client) GroupCoordinatorErr(group string) error {
-	return c.coordinators.group.lastError(group)
-}
-
-// lastError returns the error, if any, from the last lookup of an ID.
-func (cc *coordinatorCache) lastError(id string) error {
+	cc := c.coordinators.group
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
+	return cc.failed[group]
+}
+
+// blockingError returns the error of an ID's last lookup if requests have to wait for the next one. A lookup that only
+// doubt has started blocks nothing, and no later one may follow to clear its error.
+func (cc *coordinatorCache) blockingError(id string) error {
+	cc.mu.Lock()
+	defer cc.mu.Unlock()
+	if p, ok := cc.known[id]; ok && !p.stale {
+		return nil
+	}
 	return cc.failed[id]
 }
 

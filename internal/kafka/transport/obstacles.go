@@ -34,6 +34,9 @@ func (c *Client) Unreachable() error {
 	if addresses < brokers {
 		return nil
 	}
+	if errors.Is(last, context.DeadlineExceeded) { // a dial's timeout must not look like the caller's deadline
+		last = errors.New(last.Error())
+	}
 	return fmt.Errorf("no broker is reachable: %w", last)
 }
 
@@ -136,7 +139,7 @@ func (t *throttles) note(node int32, resp kmsg.Response) {
 
 // CoordinatorObstacle returns why a request for a transactional ID is being retried or has no coordinator, or nil.
 func (c *Client) CoordinatorObstacle(id string) error {
-	return cmp.Or(c.Unreachable(), c.coordinators.txn.lastError(id), c.obstacles.retries.get(id))
+	return cmp.Or(c.Unreachable(), c.coordinators.txn.blockingError(id), c.obstacles.retries.get(id))
 }
 
 // coordinatorRetries holds the last error of the running calls to transaction coordinators.

@@ -149,7 +149,7 @@ func (p *Preview) LoadTopics(ctx context.Context, records []kgo.Record) {
 func (p *Preview) AwaitDestination(ctx context.Context, r *kgo.Record) (Destination, error) {
 	ofTopic := func(err error) error { return fmt.Errorf("topic %q: %w", r.Topic, err) }
 	var failures lookupFailures
-	last := errNoMetadata
+	_, last := p.Destination(r) // what the cache says, until a lookup ends
 	for try := 1; ; try++ {
 		d, err := p.lookUp(ctx, r)
 		if err == nil {
@@ -169,7 +169,7 @@ func (p *Preview) AwaitDestination(ctx context.Context, r *kgo.Record) (Destinat
 			break
 		}
 	}
-	return Destination{}, withLastAttempt(contextError(ctx), ofTopic(cmp.Or(p.cluster.Unreachable(), last)))
+	return Destination{}, withLastAttempt(contextError(ctx), ofTopic(cmp.Or(p.cluster.Unreachable(), last, errNoMetadata)))
 }
 
 // lookUp requests the metadata that the cache lacks for r, and then returns r's destination.

@@ -303,8 +303,8 @@ func (b *batch) tooLarge() {
 	switch tx := b.p.tx; {
 	case b.numRecords == 1:
 		b.failTransaction(b.tooLargeError())
-	case tx.err != nil:
-		b.fail(withLastAttempt(tx.err, kerr.MessageTooLarge))
+	case tx.err != nil: // the error does not wrap MESSAGE_TOO_LARGE, because each of the records may fit
+		b.fail(fmt.Errorf("%w; its batch was too large, and was not split", tx.err))
 	default:
 		b.divide(b.numRecords / 2)
 	}
