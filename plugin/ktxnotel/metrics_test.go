@@ -1,6 +1,7 @@
 package ktxnotel_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -61,7 +62,8 @@ func TestMetricsOfALoop(t *testing.T) {
 			}
 			for _, d := range metrics.Descs() {
 				m, ok := got[d.Name]
-				if !ok && d.Kind != metrics.Histogram {
+				isLoopsHistogram := d.Kind == metrics.Histogram && !strings.HasPrefix(d.Name, "ktxn.publisher.")
+				if !ok && !isLoopsHistogram {
 					continue
 				}
 				require.Equal(k, d.Unit, m.Unit)
@@ -78,6 +80,20 @@ func TestMetricsOfALoop(t *testing.T) {
 				}
 			}
 		})
+	})
+}
+
+func TestMetricsOfAPublisher(t *testing.T) {
+	withCluster(t, func(k *kit) {
+		pub := k.publisher(k.plugin)
+		require.NoError(k, pub.Publish(k.Context(), k.numbered(2)...))
+		got := k.collect()
+		const committed = "publisher=checkout,result=committed"
+		require.Subset(k, values(got["ktxn.publisher.calls"]), map[string]float64{committed: 1})
+		require.Equal(k, map[string]float64{"publisher=checkout": 1}, values(got["ktxn.publisher.transactions"]))
+		durations := got["ktxn.publisher.call.duration"].Data.(metricdata.Histogram[float64]).DataPoints
+		require.Len(k, durations, 1)
+		require.Equal(k, committed, durations[0].Attributes.Encoded(attribute.DefaultEncoder()))
 	})
 }
 

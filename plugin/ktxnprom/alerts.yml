@@ -151,6 +151,25 @@ groups:
           summary: "Callers on {{ $labels.instance }} wait for a session of pool {{ $labels.pool }}."
           runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnpoolexhausted
 
+      # A rejected call is its caller's fault, so it does not count as a failure.
+      - alert: KtxnPublishFailing
+        expr: |
+          sum without (result) (rate(ktxn_publisher_calls_total{result=~"not_committed|unknown"}[5m]))
+          / sum without (result) (rate(ktxn_publisher_calls_total[5m])) > 0.05
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the calls of publisher {{ $labels.publisher }} fail."
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnpublishfailing
+
+      - alert: KtxnPublisherStalled
+        expr: count without (partition) (ktxn_publisher_stalled)
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "Publisher {{ $labels.publisher }} cannot write to {{ $value }} of the partitions of {{ $labels.topic }}."
+          runbook_url: https://github.com/ktxn/ktxn/blob/main/docs/runbooks.md#ktxnpublisherstalled
+
       - alert: KtxnLocksLost
         expr: increase(ktxn_lost_locks_total[5m]) > 0
         for: 15m

@@ -234,6 +234,34 @@ tests:
       - {expr: *firing, eval_time: 6m, exp_samples: []}
       - {expr: *firing, eval_time: 7m, exp_samples: [{labels: '{alertname="KtxnPoolExhausted"}', value: 1}]}
 
+  - name: a publisher that is idle, and then has rejected calls and a few failures
+    interval: 1m
+    input_series:
+      - {series: 'ktxn_publisher_calls_total{publisher="api", result="committed"}', values: '0x19 0+70x20'}
+      - {series: 'ktxn_publisher_calls_total{publisher="api", result="rejected"}', values: '0x19 0+28x20'}
+      - {series: 'ktxn_publisher_calls_total{publisher="api", result="not_committed"}', values: '0x19 0+2x20'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 19m, exp_samples: []}
+      - {expr: *firing, eval_time: 40m, exp_samples: []}
+
+  - name: a publisher's calls keep failing
+    interval: 1m
+    input_series:
+      - {series: 'ktxn_publisher_calls_total{publisher="api", result="committed"}', values: '0+100x10 1000x19'}
+      - {series: 'ktxn_publisher_calls_total{publisher="api", result="not_committed"}', values: '0x10 50+50x19'}
+      - {series: 'ktxn_publisher_calls_total{publisher="api", result="unknown"}', values: '0x10 50+50x19'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 15m, exp_samples: []}
+      - {expr: *firing, eval_time: 16m, exp_samples: [{labels: '{alertname="KtxnPublishFailing"}', value: 1}]}
+
+  - name: a short stall, and a lasting one
+    interval: 1m
+    input_series:
+      - {series: 'ktxn_publisher_stalled{publisher="api", topic="orders", partition="2"}', values: '1x2 stale _x6 1x10'}
+    promql_expr_test:
+      - {expr: *firing, eval_time: 14m, exp_samples: []}
+      - {expr: *firing, eval_time: 15m, exp_samples: [{labels: '{alertname="KtxnPublisherStalled"}', value: 1}]}
+
   - name: locks keep expiring
     interval: 1m
     input_series:

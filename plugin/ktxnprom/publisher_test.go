@@ -13,7 +13,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-func TestPublisherHasThePoolsMetrics(t *testing.T) {
+func TestPublisherHasItsOwnAndThePoolsMetrics(t *testing.T) {
 	withCluster(t, func(t *testing.T, cluster *txntest.Cluster) {
 		ctx := t.Context()
 		reg := prometheus.NewPedanticRegistry()
@@ -29,6 +29,12 @@ func TestPublisherHasThePoolsMetrics(t *testing.T) {
 			"ktxn_pool_sessions{pool=checkout,state=acquired}": 0,
 			"ktxn_pool_waiters{pool=checkout}":                 0,
 			"ktxn_pool_fenced{pool=checkout}":                  0,
+
+			"ktxn_publisher_calls_total{publisher=checkout,result=committed}":           1,
+			"ktxn_publisher_call_duration_seconds{publisher=checkout,result=committed}": 1,
+			"ktxn_publisher_transactions_total{publisher=checkout}":                     1,
+			"ktxn_publisher_repeated_calls_total{publisher=checkout}":                   0,
+			"ktxn_publisher_waiters{publisher=checkout,reason=queue}":                   0,
 		})
 
 		successor, err := publisher.New(newClient(t, cluster), "checkout")

@@ -148,13 +148,30 @@ func TestPanelsAgreeWithTheirAlerts(t *testing.T) {
 	runScenarios(t, file.Tests)
 }
 
-// labelsOf returns a value for each label that ktxn gives a metric.
-func labelsOf(t *testing.T, name string) string {
+// seriesOf returns input for a metric, with a value for each label that ktxn gives it. Gauges are 1, and the others grow.
+func seriesOf(t *testing.T, name string) (all []series) {
 	t.Helper()
-	descs, base := metrics.Descs(), nameSuffix.ReplaceAllString(name, "")
+	base, isBucket := strings.CutSuffix(name, "_bucket")
+	base = nameSuffix.ReplaceAllString(base, "")
+	descs := metrics.Descs()
 	i := slices.IndexFunc(descs, func(d metrics.Desc) bool { return strings.ReplaceAll(d.Name, ".", "_") == base })
 	require.GreaterOrEqual(t, i, 0, name)
-	return "{" + strings.Join(append(descs[i].Labels, "job"), `="a", `) + `="a"}`
+	labels := strings.Join(append(descs[i].Labels, "job"), `="a", `) + `="a"`
+	variants := []string{labels}
+	switch {
+	case isBucket:
+		variants = []string{labels + `, le="1"`, labels + `, le="+Inf"`}
+	case slices.Contains(descs[i].Labels, "result"):
+		variants = []string{strings.Replace(labels, `result="a"`, `result="committed"`, 1), strings.Replace(labels, `result="a"`, `result="unknown"`, 1)}
+	}
+	values := "1+1x10"
+	if descs[i].Kind == metrics.Gauge {
+		values = "1x10"
+	}
+	for _, v := range variants {
+		all = append(all, series{name + "{" + v + "}", values})
+	}
+	return all
 }
 
 func TestPanelsOfOtherFeaturesShowData(t *testing.T) {
@@ -166,7 +183,7 @@ func TestPanelsOfOtherFeaturesShowData(t *testing.T) {
 			}
 			s := scenario{Name: p.Title, Interval: "1m"}
 			for _, name := range slices.Compact(slices.Sorted(slices.Values(metricName.FindAllString(target.Expr, -1)))) {
-				s.Series = append(s.Series, series{name + labelsOf(t, name), "1x10"})
+				s.Series = append(s.Series, seriesOf(t, name)...)
 			}
 			for _, label := range legendLabel.FindAllStringSubmatch(target.LegendFormat, -1) {
 				s.Checks = append(s.Checks, check{fmt.Sprintf("absent((%s) >= 0 unless on (%s) vector(0))", allSelected.Replace(target.Expr), label[1]), "10m"})

@@ -41,7 +41,7 @@ var (
 	legendLabel = regexp.MustCompile(`{{(\w+)}}`)
 	// notInService matches the metrics of features that the service does not use. A query that only leaves
 	// out restoring partitions, with "unless", has data without a table.
-	notInService = regexp.MustCompile(`ktxn_(sink|relay|pool|view)_|\(ktxn_table_`)
+	notInService = regexp.MustCompile(`ktxn_(sink|relay|pool|publisher|view)_|\(ktxn_table_`)
 )
 
 func readDashboard(t *testing.T) (d dashboard) {
