@@ -22,7 +22,8 @@ var goFence = regexp.MustCompile("(?s)```go(?:lang)?\\b[^\n]*\n(.*?)```")
 func TestEverySnippetIsRun(t *testing.T) {
 	var sources []string
 	for _, dir := range []string{
-		"internal/doctest", "examples/billing", "examples/billing/order", "examples/billing/monitored", "plugin/ktxnprom", "plugin/ktxnotel",
+		"internal/doctest", "examples/billing", "examples/billing/order", "examples/billing/monitored", "examples/checkout",
+		"plugin/ktxnprom", "plugin/ktxnotel",
 		"e2e/databases/snippets", "e2e/databases/snippets/shop", "e2e/databases/snippets/testdata/ent", "cmd/ktxn-aws",
 		"examples/recipes/ratelimit", "examples/recipes/schemaregistry", "examples/recipes/retrytopic",
 		"examples/recipes/runningtotal", "examples/recipes/testingoutbox", "examples/recipes/fromsarama",

@@ -100,7 +100,8 @@ var longWaits = list{
 // longServerWaits run only in the All tier. A test belongs here if it waits for one of a real server's default timers,
 // and checks advice to operators rather than code that a change could break.
 var longServerWaits = list{
-	"e2e": {"TestAdvisedPauseBetweenCoordinatorMovesKeepsATransactionWhole"},
+	"e2e":               {"TestAdvisedPauseBetweenCoordinatorMovesKeepsATransactionWhole"},
+	"examples/checkout": {"TestOperatorCanTellFailuresApart"},
 }
 
 // isListed reports whether l has the function of a test or subtest of this package.
