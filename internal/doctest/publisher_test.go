@@ -3,126 +3,133 @@ package doctest_test
 import (
 	"context"
 	"errors"
-	"net/http"
-	"net/http/httptest"
-	"strings"
-	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/publisher"
+	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
 
-func startPublisher(ctx context.Context, nc *netclient.Client, instance string) (*publisher.Publisher, error) {
-	pub, err := publisher.New(nc, "checkout-"+instance) // checkout-a-0 to checkout-a-31
-	if err != nil {
-		return nil, err
-	}
-	if err := pub.Initialize(ctx); err != nil {
-		return nil, errors.Join(err, pub.Close(ctx))
-	}
-	return pub, nil
-}
+func TestPublishIsInDoubtIfNoCommitIsConfirmed(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.SeedTopics(1, "orders"))
+		nc, err := cluster.NewClient()
+		require.NoError(t, err)
+		defer nc.Close()
+		pub, err := publisher.New(nc, "checkout-test")
+		require.NoError(t, err)
+		defer pub.Close(t.Context())
+		require.NoError(t, pub.Initialize(t.Context()))
 
-func checkoutHandler(pub *publisher.Publisher, shutDown context.CancelCauseFunc) http.HandlerFunc {
-	return func(w http.ResponseWriter, r *http.Request) {
-		ctx, cancel := context.WithTimeout(r.Context(), 5*time.Second)
+		// Each commit is applied, but no response arrives.
+		lost := cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Times: -1, Action: txntest.CutAfter})
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
 		defer cancel()
-		id := []byte(r.FormValue("id"))
-		order := &kgo.Record{Topic: "orders", Key: id, Value: []byte(r.FormValue("item"))}
-		payment := &kgo.Record{Topic: "payments", Key: id, Value: []byte(r.FormValue("amount"))}
-
-		err := pub.Publish(ctx, order, payment)
-		switch {
-		case err == nil: // both are committed, once
-			w.WriteHeader(http.StatusCreated)
-		case txnsession.IsNotCommitted(err): // a retry is safe
-			http.Error(w, "the order was not placed", http.StatusServiceUnavailable)
-		default: // IsOutcomeUnknown: a retry can place the order twice
-			http.Error(w, "the order may have been placed; check before you retry", http.StatusInternalServerError)
-		}
-		if txnsession.IsFatal(err) {
-			shutDown(err) // the publisher has stopped, as after a takeover of its prefix
-		}
-	}
-}
-
-// checkoutService runs the guide's handler.
-type checkoutService struct {
-	handler http.Handler
-	running context.Context // done once the handler has shut the service down
-}
-
-func (e *env) startCheckout() checkoutService {
-	pub, err := startPublisher(e.t.Context(), e.nc, "a")
-	require.NoError(e.t, err)
-	e.t.Cleanup(func() { _ = pub.Close(e.t.Context()) }) // fails if the test has left a commit unresolved
-	running, shutDown := context.WithCancelCause(e.t.Context())
-	return checkoutService{checkoutHandler(pub, shutDown), running}
-}
-
-// order returns the status of a request whose order and payment both have this value.
-func (s checkoutService) order(value string) int {
-	target := "/orders?id=" + value + "&item=" + value + "&amount=" + value
-	response := httptest.NewRecorder()
-	s.handler.ServeHTTP(response, httptest.NewRequestWithContext(s.running, http.MethodPost, target, http.NoBody))
-	return response.Code
-}
-
-func TestCheckoutCommitsConcurrentRequests(t *testing.T) {
-	withCluster(t, func(t *testing.T, e *env) {
-		service := e.startCheckout()
-		orders := strings.Fields("a b c d e f g h i j k l")
-		var requests sync.WaitGroup
-		for _, o := range orders {
-			requests.Go(func() { assert.Equal(t, http.StatusCreated, service.order(o)) })
-		}
-		requests.Wait()
-		e.requireCommitted("orders", orders...)
-		e.requireCommitted("payments", orders...)
+		require.True(t, txnsession.IsOutcomeUnknown(pub.Publish(ctx, &kgo.Record{Topic: "orders"})))
+		require.Positive(t, lost.Hits())
 	})
 }
 
-func TestCheckoutCanBeRetriedAfterAnOutage(t *testing.T) {
+func wasPlaced(ctx context.Context, orders *state.View[[]byte], id []byte) (bool, error) {
+	select {
+	case <-time.After(10 * time.Second): // the transaction may still be writing
+	case <-ctx.Done():
+		return false, ctx.Err()
+	}
+	if err := orders.Sync(ctx); err != nil { // waits until the open transactions have ended
+		return false, err
+	}
+	_, isFound, err := orders.Get(ctx, id)
+	return isFound, err
+}
+
+func (e *env) publisher(opts ...publisher.Opt) *publisher.Publisher {
+	pub, err := publisher.New(e.nc, "checkout-a", opts...)
+	require.NoError(e.t, err)
+	e.t.Cleanup(func() { _ = pub.Close(context.Background()) }) // fails if the test has left a commit unresolved
+	require.NoError(e.t, pub.Initialize(e.t.Context()))
+	return pub
+}
+
+// The commit cannot reach its coordinator for a while. Whether it succeeds afterward depends on the transaction's timeout.
+func TestWasPlacedWaitsForTheOutcome(t *testing.T) {
+	const outage = 40 * time.Second
+	for name, timeout := range map[string]time.Duration{"committed late": 2 * outage, "timed out": outage / 4} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, e *env) {
+				orders, err := state.NewView(e.nc, "orders", state.Bytes())
+				require.NoError(t, err)
+				running, stop := context.WithCancel(t.Context())
+				stopped := make(chan error)
+				go func() { stopped <- orders.Run(running) }()
+				defer func() {
+					stop()
+					require.NoError(t, <-stopped)
+				}()
+				pub := e.publisher(publisher.SessionOpts(txnsession.TransactionTimeout(timeout)))
+				held := e.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Times: -1, Action: txntest.CutBefore})
+				recovery := time.AfterFunc(outage, held.Remove)
+				defer recovery.Stop()
+				ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+				defer cancel()
+				err = pub.Publish(ctx, &kgo.Record{Topic: "orders", Key: []byte("1"), Value: []byte("tea")})
+				require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+
+				isPlaced, err := wasPlaced(t.Context(), orders, []byte("1"))
+				require.NoError(t, err)
+				require.Equal(t, timeout > outage, isPlaced)
+				time.Sleep(3 * outage) // the bubble's clock
+				committed, err := e.cluster.ReadCommitted(t.Context(), "orders")
+				require.NoError(t, err)
+				require.Equal(t, isPlaced, len(committed) == 1)
+			})
+		})
+	}
+}
+
+func TestAdvisedFaultsGiveEachResultOfPublish(t *testing.T) {
 	withCluster(t, func(t *testing.T, e *env) {
-		service := e.startCheckout()
-		restore, err := e.cluster.TakeOffline("payments", 0)
+		pub := e.publisher()
+		publish := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+			defer cancel()
+			return pub.Publish(ctx, &kgo.Record{Topic: "orders"})
+		}
+		e.cluster.Inject(txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.InvalidRecord.Code})
+		require.ErrorIs(t, publish(), publisher.ErrRejected)
+
+		restore, err := e.cluster.TakeOffline("orders", 0)
 		require.NoError(t, err)
-		require.Equal(t, http.StatusServiceUnavailable, service.order("tea"))
+		err = publish()
+		require.True(t, txnsession.IsNotCommitted(err) && !errors.Is(err, publisher.ErrRejected), "%v", err)
 		restore()
 		time.Sleep(time.Minute) // the bubble's clock
-		require.Equal(t, http.StatusCreated, service.order("tea"))
-		e.requireCommitted("orders", "tea")
-		e.requireCommitted("payments", "tea")
+
+		e.publisher()
+		time.Sleep(20 * time.Second) // the bubble's clock
+		require.True(t, txnsession.IsFenced(pub.Err()))
 	})
 }
 
-func TestCheckoutReportsAnUnknownOutcome(t *testing.T) {
+func TestReusedRecordKeepsItsTimestampUnlessItIsReset(t *testing.T) {
 	withCluster(t, func(t *testing.T, e *env) {
-		service := e.startCheckout()
-		e.cluster.Inject(txntest.Fault{Key: kmsg.EndTxn.Int16(), Node: txntest.AnyNode, Times: -1, Action: txntest.CutAfter})
-		require.Equal(t, http.StatusInternalServerError, service.order("tea"))
-		require.NoError(t, service.running.Err())
-		e.requireCommitted("orders", "tea")
-	})
-}
-
-func TestCheckoutShutsDownAfterATakeover(t *testing.T) {
-	withCluster(t, func(t *testing.T, e *env) {
-		predecessor := e.startCheckout()
-		successor := e.startCheckout()
-		time.Sleep(time.Minute) // the bubble's clock
-		require.Equal(t, http.StatusServiceUnavailable, predecessor.order("tea"))
-		require.True(t, txnsession.IsFenced(context.Cause(predecessor.running)))
-		require.Equal(t, http.StatusCreated, successor.order("tea"))
-		e.requireCommitted("orders", "tea")
+		pub := e.publisher()
+		r := &kgo.Record{Topic: "orders"}
+		require.NoError(t, pub.Publish(t.Context(), r))
+		first := r.Timestamp
+		time.Sleep(time.Second) // the bubble's clock
+		require.NoError(t, pub.Publish(t.Context(), r))
+		require.Equal(t, first, r.Timestamp)
+		r.Timestamp = time.Time{}
+		require.NoError(t, pub.Publish(t.Context(), r))
+		require.True(t, r.Timestamp.After(first))
 	})
 }
