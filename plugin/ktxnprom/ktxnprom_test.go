@@ -24,6 +24,7 @@ import (
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/plugin/ktxnprom"
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
@@ -141,6 +142,11 @@ func TestEveryMetricIsExportedUnderAConventionalName(t *testing.T) {
 		commitOne(t, nc, "a")
 		m.OnSinkStart("worker", "archive")
 		m.OnRelayStart(new(outbox.Relay))
+		pub, err := publisher.New(nc, "checkout", publisher.Sessions(1))
+		require.NoError(t, err)
+		defer pub.Close(t.Context())
+		require.NoError(t, pub.Initialize(t.Context()))
+		require.NoError(t, pub.Publish(t.Context()))
 		view, err := state.NewView(nc, "orders", state.Bytes())
 		require.NoError(t, err)
 		table := state.NewTable("totals", state.Bytes())
@@ -160,7 +166,7 @@ func TestEveryMetricIsExportedUnderAConventionalName(t *testing.T) {
 		require.NoError(t, err)
 		// These need a database, so e2e/databases/boxtest checks that they are exported.
 		names := []string{"ktxn_relay_backlog_rows", "ktxn_relay_oldest_row_age_seconds", "ktxn_relay_failed_rows"}
-		names = append(names, "ktxn_loop_postponed") // it exists only while a record is postponed
+		names = append(names, "ktxn_loop_postponed", "ktxn_publisher_stalled") // they exist only while a partition waits
 		var signatures []string
 		for _, f := range families {
 			names = append(names, f.GetName())
