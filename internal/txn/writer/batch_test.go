@@ -232,6 +232,7 @@ func TestBatchIsNotSplitInAnAbort(t *testing.T) {
 		time.AfterFunc(time.Second, func() { close(hold) })
 		r.abort()
 		p.require(2, kgo.ErrAborting)
+		require.NotErrorIs(t, p.errs[0], kerr.MessageTooLarge, "the record itself may fit")
 		require.Len(t, r.brokers.sent(), 1)
 	})
 }
