@@ -107,8 +107,8 @@ func TestErrorNamesOnlyTheCauseOfItsOwnPartition(t *testing.T) {
 		k.takeSickPartitionOffline()
 		var offline, belowMinISR <-chan result
 		k.inOneGroup(pub, func() {
-			offline = start(k.Within(3*time.Second), pub, record(sick, ""))
-			belowMinISR = start(k.Within(3*time.Second), pub, &kgo.Record{Topic: "other", Partition: 1})
+			offline = start(k.Within(100*time.Millisecond), pub, record(sick, ""))
+			belowMinISR = start(k.Within(100*time.Millisecond), pub, &kgo.Record{Topic: "other", Partition: 1})
 			k.takeBelowMinISR(1, 1)
 		})
 		err := (<-offline).err
@@ -243,10 +243,13 @@ func TestErrorKeepsTheCauseOfAStallThatHasTiedUpAllSessions(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		pub := k.publisherWith(publisher.Sessions(1))
 		k.takeBelowMinISR(sick, sick)
-		start(k.Ctx(), pub, record(sick, ""))
-		time.Sleep(time.Second) // the bubble's clock
-		requireNotCommitted(k, pub.Publish(k.Within(2100*time.Millisecond), record(sick, "")), kerr.NotEnoughReplicas)
-	})
+		resume := k.cluster.StallMarkers()
+		defer resume()
+		require.Error(k, pub.Publish(k.Within(time.Second), record(sick, "")))
+		err := pub.Publish(k.Within(time.Second), record(sick, ""))
+		requireNotCommitted(k, err, kerr.NotEnoughReplicas)
+		require.ErrorContains(k, err, "later: no transaction could begin")
+	}, txntest.TransactionVersion(0))
 }
 
 func TestErrorOfARecordWithoutAKeyNamesItsPartition(t *testing.T) {
@@ -276,4 +279,15 @@ func TestFailedInitializeRecommendsNoCallOfASession(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestFailedCloseRecommendsNoCallOfASession(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pub := k.publisher()
+		k.answerAll(kmsg.EndTxn, kerr.CoordinatorLoadInProgress) // so the pool cannot abort the rejected transaction
+		require.ErrorIs(k, pub.Publish(k.Ctx(), record(0, "a"), rejectedRecord(k.Kit)), publisher.ErrRejected)
+		err := pub.Close(k.Ctx())
+		require.ErrorAs(k, err, new(*txnsession.Error))
+		require.NotContains(k, err.Error(), "allowed calls")
+	})
 }

@@ -88,16 +88,26 @@ func ownError(err *txnsession.Error) error {
 	return &rewordedError{"publisher: " + strings.TrimPrefix(err.Error(), "txnsession: "), err}
 }
 
-// withoutSessionAdvice removes the state and the allowed calls from the error of a session, which the publisher's caller
-// cannot use.
+// withoutSessionAdvice removes the state and the allowed calls, which the publisher's caller cannot use, from the error
+// of a session or the joined errors of several.
 func withoutSessionAdvice(err error) error {
-	e, ok := err.(*txnsession.Error) //nolint:errorlint // only the outermost error has them in its message
-	if !ok {
-		return err
+	switch e := err.(type) { //nolint:errorlint // only the outermost error has them in its message
+	case *txnsession.Error:
+		plain := *e
+		plain.Allowed = nil
+		return &plain
+	case interface{ Unwrap() []error }:
+		isJoined := errors.Join(e.Unwrap()...).Error() == err.Error() // otherwise it has a message of its own
+		if !isJoined {
+			return err
+		}
+		var plain []error
+		for _, joined := range e.Unwrap() {
+			plain = append(plain, withoutSessionAdvice(joined))
+		}
+		return errors.Join(plain...)
 	}
-	plain := *e
-	plain.Allowed = nil
-	return &plain
+	return err
 }
 
 // mayBeCommitted reports whether a transaction that has ended with err is or may yet be committed.

@@ -114,9 +114,9 @@ func (p *Publisher) Close(ctx context.Context) error {
 	defer cancel()
 	select {
 	case <-p.drained:
-		return p.pool.Close(ctx)
+		return withoutSessionAdvice(p.pool.Close(ctx))
 	case <-bounded.Done():
-		return p.pool.Close(bounded) // the aborts get 2 s, and are not logged as forgotten commits
+		return withoutSessionAdvice(p.pool.Close(bounded)) // the aborts get 2 s, and are not logged as forgotten commits
 	}
 }
 
