@@ -11,8 +11,8 @@
 //	go run -C examples/checkout . -brokers host:9092 -listen localhost:8080
 //	curl -d id=1 -d item=tea -d amount=3 localhost:8080/orders
 //
-// service.go and endpoints.go contain the application code. demo.go runs it and verifies the
-// result. The example is a module of its own, because it imports Prometheus's client.
+// service.go and endpoints.go contain the application code. demo.go and running.go run it and verify
+// the result. The example is a module of its own, because it imports Prometheus's client.
 package main
 
 import (

@@ -54,9 +54,9 @@ func serve(ctx context.Context, listener net.Listener, cfg config) error {
 }
 
 func startPublisher(ctx context.Context, nc *netclient.Client, instance string) (*publisher.Publisher, error) {
-	// After a crash, consumers wait for this timeout, unless a process with the same prefix starts sooner.
+	// After a crash, consumers wait until the open transactions time out, or a process with the same prefix starts.
 	timeout := publisher.SessionOpts(txnsession.TransactionTimeout(10 * time.Second))
-	pub, err := publisher.New(nc, "checkout-"+instance, timeout) // checkout-a-0 to checkout-a-31
+	pub, err := publisher.New(nc, "checkout-"+instance, timeout) // for instance "a", the IDs checkout-a-0 to checkout-a-31
 	if err != nil {
 		return nil, err
 	}
@@ -86,7 +86,7 @@ func checkoutHandler(pub *publisher.Publisher, to topics) http.HandlerFunc {
 		defer cancel()
 		id := []byte(r.FormValue("id")) // chosen by the client, and the same in a retry
 		if len(id) == 0 {
-			http.Error(w, "the order has no id", http.StatusBadRequest)
+			http.Error(w, "send a form of at most 10 MB, with an id", http.StatusBadRequest)
 			return
 		}
 		order := &kgo.Record{Topic: to.orders, Key: id, Value: []byte(r.FormValue("item"))}
