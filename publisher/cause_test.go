@@ -77,7 +77,7 @@ func TestErrorsSayWhatSilentBrokersHoldUp(t *testing.T) {
 		for node := range int32(3) {
 			require.NoError(k, k.cluster.FreezeNode(node))
 		}
-		k.requireCause(k.failuresOf(pub, toEachPartition), "has stalled", "no transaction could begin", "no response", "not in the transaction")
+		k.requireCause(k.failuresOf(pub, toEachPartition), "has stalled", "no transaction could begin", "no response", "not in the transaction", "no broker is reachable")
 	})
 }
 

@@ -167,6 +167,7 @@ func TestErrSaysWhyThePublisherHasStopped(t *testing.T) {
 		k.nc = ownClient
 		successor := k.publisher()
 		time.Sleep(20 * time.Second) // the bubble's clock
+		synctest.Wait()
 		before := k.Requests(kmsg.DescribeTransactions)
 		err := pub.Err()
 		require.True(k, txnsession.IsFenced(err) && txnsession.IsFatal(err), "%v", err)

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
@@ -55,7 +56,8 @@ type brokerAddress struct {
 }
 
 func (d *failedDials) add(to brokerAddress, err error) {
-	wasWithdrawn := errors.Is(err, errNotConnected) || errors.Is(err, context.Canceled)
+	// A lane that is retired closes its own kgo client. In a caller's error, that would look like the end of the netclient.
+	wasWithdrawn := errors.Is(err, errNotConnected) || errors.Is(err, context.Canceled) || errors.Is(err, kgo.ErrClientClosed)
 	hasResponded := codeOf(err) != 0 // as when it rejects the login
 	if wasWithdrawn || hasResponded {
 		return

@@ -2,14 +2,19 @@ package transport_test
 
 import (
 	"context"
+	"net"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
@@ -51,4 +56,32 @@ func TestFailedLookupIsNoObstacleWhileTheCoordinatorIsKnown(t *testing.T) {
 		require.Positive(t, lookups.Hits())
 		require.NoError(t, e.c.CoordinatorObstacle("a"))
 	})
+}
+
+// Callers wrap the result in their own errors, so it must not match what classifies those.
+func TestUnreachableReportsOnlyWhatTheNetworkSays(t *testing.T) {
+	for dialErr, isReported := range map[error]bool{
+		syscall.ECONNREFUSED: true, context.DeadlineExceeded: true, context.Canceled: false, kgo.ErrClientClosed: false,
+	} {
+		t.Run(dialErr.Error(), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var dials atomic.Int32
+				c, err := transport.New(transport.Options{Kgo: []kgo.Opt{kgo.Dialer(func(context.Context, string, string) (net.Conn, error) {
+					dials.Add(1)
+					return nil, dialErr
+				})}})
+				require.NoError(t, err)
+				defer c.Close()
+				require.NoError(t, c.Unreachable())
+				<-c.RefreshTopics("t")
+				require.Positive(t, dials.Load())
+				if !isReported {
+					require.NoError(t, c.Unreachable())
+					return
+				}
+				require.ErrorContains(t, c.Unreachable(), dialErr.Error())
+				require.NotErrorIs(t, c.Unreachable(), context.DeadlineExceeded)
+			})
+		})
+	}
 }
