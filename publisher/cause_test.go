@@ -270,7 +270,8 @@ func TestFailedInitializeRecommendsNoCallOfASession(t *testing.T) {
 				fault := k.answerAll(kmsg.InitProducerID, code)
 				err = pub.Initialize(k.Within(time.Second))
 				require.ErrorIs(k, err, code)
-				require.IsType(k, new(txnsession.Error), err)
+				_, isSessionError := err.(*txnsession.Error) //nolint:errorlint // released programs may assert the type
+				require.True(k, isSessionError)
 				require.NotContains(k, err.Error(), "allowed calls")
 				fault.Remove()
 				if !txnsession.IsFatal(err) {

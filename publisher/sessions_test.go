@@ -2,7 +2,6 @@ package publisher_test
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"testing"
 	"time"
@@ -77,7 +76,7 @@ func TestOneSessionSortsOutManyRejectedCalls(t *testing.T) {
 		}
 		k.Log("the last good call took", k.requireSuccess(good...))
 		for _, call := range rejected {
-			require.True(k, errors.Is((<-call).err, publisher.ErrRejected))
+			require.ErrorIs(k, (<-call).err, publisher.ErrRejected)
 		}
 	})
 }

@@ -75,7 +75,7 @@ var longScenarios = list{
 		"TestTakeoverAtTheLastEpochIsAFence",
 		"TestTransactionAtEpoch32767",
 	},
-	"publisher":     {"TestHeapOfBlockedCallersStaysWithinTheDocumentedLimit"},
+	"publisher":     {"TestErrorsNameAnOutageOfAllBrokers", "TestHeapOfBlockedCallersStaysWithinTheDocumentedLimit"},
 	"txntest":       {"TestLastEpochs"},
 	"shareconsumer": {"TestTrimmedLogRetainsCommittedClaims"},
 	"internal/share/claimlog": {

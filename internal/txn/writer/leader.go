@@ -24,7 +24,8 @@ func (p *partition) findLeader() {
 			return
 		}
 	}
-	leader, err := int32(-1), error(nil)
+	leader := int32(-1)
+	var err error
 	switch {
 	case metadata == nil:
 		err = errNoMetadata

@@ -93,10 +93,10 @@ func (tx *transaction) waitReason() waitReason {
 func (w *Writer) Unwritten() (reasons map[coordinator.Partition]error, oldest error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.tx == nil {
-		return nil, nil
-	}
 	reasons = make(map[coordinator.Partition]error)
+	if w.tx == nil {
+		return reasons, nil
+	}
 	for _, p := range w.tx.partitions {
 		if len(p.batches) > 0 {
 			reasons[p.key()] = p.waitReason().err
