@@ -26,6 +26,9 @@ import (
 
 // resultGrace is how long a canceled call still waits for the attempt that it has joined, as in Pool.Do. Leaving
 // sooner would make the outcome of every such call unknown.
+//
+// The attempt may still be writing after that, since its wait for a session and its writing can each last maxStallLimit.
+// The reference's wasPlaced therefore waits another 10 s before it reads the topic.
 const resultGrace = 10 * time.Second
 
 // Publish commits all of the records, or none. They may have any topics and partitions. A

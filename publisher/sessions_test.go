@@ -7,9 +7,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/publisher"
 )
 
@@ -29,6 +33,35 @@ func TestSessionsSetsTheIDsAndTheRunningGroups(t *testing.T) {
 				k.requireSuccess(calls...)
 			})
 		})
+	}
+}
+
+func TestSessionsFitsAPublisherToItsACLs(t *testing.T) {
+	const allowedIDs = 5
+	cluster := kafkatest.Shared(t, kafkatest.Secured())
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	user, topic := kafkatest.UniqueID(t), kafkatest.Topic(t, cluster, 1)
+	require.NoError(t, cluster.AddUser(ctx, user))
+	require.NoError(t, cluster.Allow(ctx, user, kmsg.ACLResourceTypeTopic, topic, kmsg.ACLOperationWrite))
+	for i := range allowedIDs {
+		require.NoError(t, cluster.Allow(ctx, user, kmsg.ACLResourceTypeTransactionalId, fmt.Sprint(user, "-", i), kmsg.ACLOperationWrite))
+	}
+	nc, err := netclient.New(cluster.UserOpts(user)...)
+	require.NoError(t, err)
+	defer nc.Close()
+
+	tooLarge, err := publisher.New(nc, user)
+	require.NoError(t, err)
+	require.ErrorIs(t, tooLarge.Initialize(ctx), kerr.TransactionalIDAuthorizationFailed)
+	require.NoError(t, tooLarge.Close(ctx))
+
+	pub, err := publisher.New(nc, user, publisher.Sessions(allowedIDs))
+	require.NoError(t, err)
+	defer pub.Close(ctx)
+	require.NoError(t, pub.Initialize(ctx))
+	for range 2 * allowedIDs {
+		require.NoError(t, pub.Publish(ctx, &kgo.Record{Topic: topic}))
 	}
 }
 
