@@ -13,6 +13,7 @@ import (
 
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/outbox"
+	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
 	"github.com/ktxn/ktxn/state"
@@ -49,6 +50,8 @@ func TestEveryHookInterfaceIsRecognized(t *testing.T) {
 		struct{ outbox.HookFailure }{},
 		struct{ outbox.HookRun }{},
 		struct{ outbox.Propagator }{},
+		struct{ publisher.HookCall }{},
+		struct{ publisher.HookPublisher }{},
 		struct{ shareconsumer.HookLocksLost }{},
 		struct{ sharesink.HookCommit }{},
 		struct{ sharesink.HookFailure }{},

@@ -27,6 +27,9 @@ func HasHookMethods(h kgo.Hook) bool {
 		is(v.MethodByName("OnStateChange"), "func(txnsession.StateChange)"),
 		is(v.MethodByName("OnTxnEnd"), "func(string, txnsession.Verdict, time.Duration, error)"),
 		is(v.MethodByName("OnTxnRecord"), "func(*txnsession.Session, txnsession.TxnRecord)"),
+		is(v.MethodByName("OnPublisherCall"), "func(publisher.Call)"),
+		is(v.MethodByName("OnPublisherOpen"), "func(*publisher.Publisher)") &&
+			is(v.MethodByName("OnPublisherClose"), "func(*publisher.Publisher)"),
 		is(v.MethodByName("OnLocksLost"), "func(shareconsumer.LostLocks)"),
 		is(v.MethodByName("OnLoopCommit"), "func(txnloop.Commit)"),
 		is(v.MethodByName("OnLoopFailure"), "func(txnloop.Failure)"),
