@@ -280,12 +280,16 @@ func (s *Session) tryEnd(ctx context.Context, op string, t *transaction, commit 
 			return *r, nil
 		}
 	}
+	began := time.Now()
 	res, r, err := s.sendEnd(ctx, op, t, commit, participants)
+	took := time.Since(began)
 	switch {
 	case err != nil:
 		return reply{}, err
 	case r != nil:
 		return *r, nil
 	}
-	return s.readEnd(ctx, t, res), nil
+	read := s.readEnd(ctx, t, res)
+	read.took = took
+	return read, nil
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -159,6 +160,7 @@ type reply struct {
 	result endResult
 	resp   *kmsg.EndTxnResponse // set for resultDone and resultInDoubt
 	node   int32                // the node that sent resp
+	took   time.Duration        // how long the EndTxn took, with its retries
 	err    error                // the cause, for the other results
 	found  finding              // evidence gathered after an inconclusive response
 }

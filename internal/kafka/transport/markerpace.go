@@ -18,6 +18,8 @@ const (
 	distant = time.Millisecond
 	// fewSessions is how many busy sessions of one coordinator are not worth a shared poll.
 	fewSessions = 16
+	// uncheckedGuesses is how many transactions in a row may rely on an estimate that polls have just confirmed.
+	uncheckedGuesses = 3
 )
 
 // markerPace decides when to poll a coordinator for markers, and when to write without waiting for
@@ -26,7 +28,8 @@ const (
 // It estimates how long the coordinator's markers usually take. If a round trip takes 1 ms or more,
 // waiting for the last poll's response would cost more than an occasional backoff, so the write leaves
 // at the estimated time. Polls then only correct the estimate, and become rarer with more busy
-// sessions.
+// sessions. Each poll wakes the process twice, and so costs more CPU time than the Produce. While the estimate holds,
+// most transactions therefore send only the first poll, which the broker needs: see earliest.
 //
 // A write never guesses if sessions must share connections, because its backoff would stall the others.
 // They must with a fixed number of lanes, or with more than MaxLanes busy sessions per coordinator.
@@ -39,6 +42,8 @@ type markerPace struct {
 	usual time.Duration
 	// wasWritten means that the first poll for the last markers found them.
 	wasWritten bool
+	// trustedGuesses is how many more transactions may stop polling before they have seen their markers.
+	trustedGuesses int
 }
 
 // expected returns when a write for m may leave without confirmation, or zero if it must not. The
@@ -69,7 +74,7 @@ func (p *markerPace) isOverdue(m *Markers) bool {
 // completion until some request arrives, so an estimate from later polls alone could only grow.
 func (p *markerPace) earliest(m *Markers) time.Time {
 	if m.misses == 0 {
-		return m.ended.Add(p.usual / 2)
+		return m.ended.Add(max(p.usual/2, m.firstPollAfter))
 	}
 	pause := min(m.missingFor/4, brokerBackoff)
 	if m.misses >= maxImmediatePolls {
@@ -86,6 +91,17 @@ func (p *markerPace) latest(m *Markers) time.Time {
 		return p.earliest(m).Add(m.slack)
 	}
 	return p.earliest(m).Add(p.usual * time.Duration(min(m.others, fewSessions)) / fewSessions)
+}
+
+// trustGuess reports whether polling for m may stop although its markers are missing, because its write will not wait
+// for them. If so, it counts that.
+func (p *markerPace) trustGuess(m *Markers) bool {
+	onlyGuessWaits := !m.guess.IsZero() && !m.needsProof && m.twin == nil
+	if !onlyGuessWaits || m.misses > 1 || p.trustedGuesses == 0 {
+		return false
+	}
+	p.trustedGuesses--
+	return true
 }
 
 // slackFor returns how long markers may wait to share a poll with others: a third of their
@@ -120,6 +136,7 @@ func (p *markerPace) learn(missingFor, foundAfter time.Duration) {
 	if p.shortest >= distant {
 		failures = min(failures, float64(p.roundTrip)/float64(p.roundTrip+brokerBackoff))
 	}
+	p.trustedGuesses = 0
 	switch {
 	case p.usual == 0:
 		p.usual = min(max(missingFor+p.roundTrip, shortestPause/2), brokerBackoff)
@@ -129,6 +146,9 @@ func (p *markerPace) learn(missingFor, foundAfter time.Duration) {
 		p.usual -= time.Duration(float64(p.usual) * step)
 	case foundAfter <= p.usual:
 		p.usual -= time.Duration(float64(p.usual) * step * failures)
+		p.trustedGuesses = uncheckedGuesses
+	default:
+		p.trustedGuesses = uncheckedGuesses
 	}
 	p.usual = min(p.usual, longestUsual)
 }

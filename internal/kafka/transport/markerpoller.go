@@ -68,6 +68,12 @@ func (p *markerPoller) watch(m *Markers) {
 	}
 }
 
+// watchToEnd is like watch, but keeps polling even if a write has guessed. The poller's mu is held.
+func (p *markerPoller) watchToEnd(m *Markers) {
+	m.needsProof = true
+	p.watch(m)
+}
+
 // run polls the coordinator until no markers are watched.
 func (p *markerPoller) run() {
 	var due []*Markers
@@ -183,6 +189,9 @@ func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing, comp
 		if _, ok := slices.BinarySearch(missing, m.id); ok {
 			m.misses++
 			m.missingFor = sentAt.Sub(m.ended)
+			if m.isWatched() && p.pace.trustGuess(m) {
+				m.deadline = time.Time{} // the markers stay listed, so another session's poll may still find them
+			}
 		} else if m.Pending() {
 			_, isComplete := slices.BinarySearch(complete, m.id)
 			m.isSeen.Store(isComplete)

@@ -17,15 +17,16 @@ const markerWaitLimit = time.Second
 // Waiting is only an optimization, so it also stops if the coordinator does not report the
 // state. A nil *Markers is never pending.
 type Markers struct {
-	poller     *markerPoller
-	id         string        // transactional ID
-	number     uint64        // sequence number among the coordinator's transactions
-	others     uint64        // number of transactions that have ended at the coordinator since this ID's previous one
-	hasOwnLane bool          // a write that has to wait for the markers delays no other session
-	slack      time.Duration // how long a poll may be delayed so that others can share it
-	ended      time.Time     // when the EndTxn response arrived
-	isOver     atomic.Bool   // the wait for the markers has ended, for whatever reason
-	isSeen     atomic.Bool   // a poll has shown that the transaction is complete
+	poller         *markerPoller
+	id             string        // transactional ID
+	number         uint64        // sequence number among the coordinator's transactions
+	others         uint64        // number of transactions that have ended at the coordinator since this ID's previous one
+	hasOwnLane     bool          // a write that has to wait for the markers delays no other session
+	slack          time.Duration // how long a poll may be delayed so that others can share it
+	ended          time.Time     // when the EndTxn response arrived
+	firstPollAfter time.Duration // how long after the EndTxn the first poll is sent at the earliest
+	isOver         atomic.Bool   // the wait for the markers has ended, for whatever reason
+	isSeen         atomic.Bool   // a poll has shown that the transaction is complete
 
 	// The following fields are guarded by poller.mu.
 	done       chan struct{} // closed when the wait is over; nil until somebody waits
@@ -33,6 +34,7 @@ type Markers struct {
 	listed     bool          // the markers were added to poller.listed
 	deadline   time.Time     // when polling stops; zero until the markers are watched
 	guess      time.Time     // when writes stop waiting for a poll; zero: never
+	needsProof bool          // somebody may wait for the markers who must not guess
 	misses     int           // number of polls that found the markers missing
 	missingFor time.Duration // how long after the EndTxn the markers were last seen to be missing
 }
@@ -91,14 +93,15 @@ func (m *Markers) WatchIfRecent() {
 
 // Confirm is like Wait, but polls whatever the markers' age, and does not guess.
 func (m *Markers) Confirm(ctx, other context.Context) error {
-	m.ifPending((*markerPoller).watch)
+	m.ifPending((*markerPoller).watchToEnd)
 	return m.wait(ctx, other, nil)
 }
 
 // SeeComplete reports whether the coordinator, which it returns, has said that the transaction is complete. Unlike
-// the other waits, it takes no failed poll for a yes. It shares its polls with them, and prolongs none.
-func (m *Markers) SeeComplete(ctx context.Context) (node int32, isComplete bool) {
-	twin := &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended}
+// the other waits, it takes no failed poll for a yes. It shares its polls with them, and prolongs none. It causes no poll
+// itself until firstPollAfter has passed since the EndTxn.
+func (m *Markers) SeeComplete(ctx context.Context, firstPollAfter time.Duration) (node int32, isComplete bool) {
+	twin := &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended, firstPollAfter: firstPollAfter}
 	defer twin.Drop()
 	m.ifPending(func(p *markerPoller, m *Markers) {
 		m.twin = twin
@@ -118,7 +121,7 @@ func (m *Markers) AddToNextDescribe() { m.ifPending((*markerPoller).list) }
 func (m *Markers) WatchIfDistant() {
 	m.ifPending(func(p *markerPoller, m *Markers) {
 		if !p.pace.expected(m).IsZero() {
-			p.watch(m)
+			p.watchToEnd(m)
 		}
 	})
 }
