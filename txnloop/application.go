@@ -28,6 +28,7 @@ type application[R comparable] struct {
 	contexts    *member.Contexts
 	values      context.Context     // has the values of each call's context, which held output would otherwise keep in memory
 	record      func(R) *kgo.Record // returns the kgo record in an R
+	onLateUse   func(error)         // reportLate, which would otherwise be allocated for each call
 	deadLetters member.DeadLetters
 	group       *group.Source    // nil in a share group
 	table       *changelog.Table // nil if the loop has none
@@ -41,10 +42,12 @@ type application[R comparable] struct {
 }
 
 func newApplication[R comparable](l *Loop, contexts *member.Contexts, number int, record func(R) *kgo.Record) *application[R] {
-	return &application[R]{
+	a := &application[R]{
 		l: l, number: number, contexts: contexts, values: context.WithoutCancel(contexts.Work), record: record,
 		deadLetters: member.DeadLetters{Topic: l.cfg.deadLetters, Group: l.group, Name: l.group, Number: number, StackOf: stackOf},
 	}
+	a.onLateUse = a.reportLate
+	return a
 }
 
 func (a *application[R]) checkDeadLetters() error {

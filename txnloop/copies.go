@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 )
@@ -13,14 +14,17 @@ import (
 // copyInput returns the copies of the input that the handler gets. It also collects their topics in t.topics.
 func (t *Tx) copyInput() []*kgo.Record {
 	t.copies = copyRecords(t.read)
-	given := make([]*kgo.Record, len(t.copies))
-	for i := range given {
-		given[i] = &t.copies[i]
-		if topic := given[i].Topic; !t.oneTopic && topic != "" && !slices.Contains(t.topics, topic) {
-			t.topics = append(t.topics, topic)
+	t.topics = t.one.topics[:0]
+	given := slices.Grow(t.one.given[:0], len(t.copies))
+	for i := range t.copies {
+		r := &t.copies[i]
+		kgocompat.DisableRecycle(r)
+		given = append(given, r)
+		if !t.oneTopic && r.Topic != "" && !slices.Contains(t.topics, r.Topic) {
+			t.topics = append(t.topics, r.Topic)
 		}
 	}
-	return given
+	return slices.Clip(given)
 }
 
 // copyRecords returns copies that share no memory with the records, in three allocations.

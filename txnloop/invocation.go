@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
@@ -24,7 +23,7 @@ const (
 type invocation[R comparable] struct {
 	app  *application[R]
 	call member.Call[R]
-	tx   *Tx
+	tx   Tx
 }
 
 var errConcurrentEnlist = errors.New("a call that uses Enlist must write to the transaction while it runs, which requires Concurrency(1)")
@@ -32,21 +31,22 @@ var errConcurrentEnlist = errors.New("a call that uses Enlist must write to the 
 // NewInvocation prepares the Tx for a call.
 func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R] {
 	cfg := &a.l.cfg
-	read := make([]*kgo.Record, len(call.Records))
-	for i, r := range call.Records {
-		read[i] = a.record(r)
-	}
-	a.warnOfOldInput(read)
-	tx := &Tx{
+	inv := &invocation[R]{app: a, call: call, tx: Tx{
 		oneTopic:  cfg.oneTopic,
 		isProbe:   call.Probe,
 		maxHeld:   max(defaultMaxBufferedBytes, cfg.maxBufferedBytes),
-		onLateUse: a.reportLate,
+		onLateUse: a.onLateUse,
 		loop:      a.l.linked.Load(),
 		group:     a.group,
 		outputs:   &a.l.outputs,
 		writes:    call.Writes,
+	}}
+	tx := &inv.tx
+	read := slices.Grow(tx.one.read[:0], len(call.Records))
+	for _, r := range call.Records {
+		read = append(read, a.record(r))
 	}
+	a.warnOfOldInput(read)
 	tx.begin(call.Ctx, a.values, read)
 	if len(call.Failures) > 0 {
 		tx.failures = make([]int, len(call.Records))
@@ -67,7 +67,7 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 		tx.timeLimit = cfg.timeLimit()
 		tx.maxWrites = cfg.tableWritesPerCall()
 	}
-	return &invocation[R]{app: a, call: call, tx: tx}
+	return inv
 }
 
 func (a *application[R]) reportLate(err error) { a.Failed(scheduler.Failure{Op: "use Tx", Err: err}) }
@@ -86,7 +86,7 @@ func (inv *invocation[R]) Run() error {
 	if inv.app.l.cfg.concurrency > 1 {
 		ctx = contextOf(ctx, records[0])
 	}
-	if err := inv.app.l.handle(ctx, inv.tx, records); err != nil {
+	if err := inv.app.l.handle(ctx, &inv.tx, records); err != nil {
 		return err
 	}
 	return inv.tx.checkOutput()
@@ -94,7 +94,7 @@ func (inv *invocation[R]) Run() error {
 
 // Finish ends the Tx, and turns what the handler has done into a verdict for each record.
 func (inv *invocation[R]) Finish(err error) (scheduler.Result[R], []member.Output) {
-	a, tx := inv.app, inv.tx
+	a, tx := inv.app, &inv.tx
 	took := time.Since(inv.call.Began)
 	a.handlerTime.Add(int64(took))
 	a.l.metrics.update(func(s *Stats) { s.HandlerTime += took })
@@ -140,7 +140,7 @@ func (inv *invocation[R]) hasLostOutput() bool { return inv.tx.isTooLarge && !in
 
 // failedAfter returns the result of a call in which Each has finished n records, and failed at the next.
 func (inv *invocation[R]) failedAfter(n int, err error) scheduler.Result[R] {
-	tx, records := inv.tx, inv.call.Records
+	tx, records := &inv.tx, inv.call.Records
 	if n == len(records) { // the error is about output that a goroutine has produced after the last record
 		return inv.failed(err)
 	}
@@ -166,7 +166,7 @@ func undone[R comparable](verdict scheduler.Verdict, err error, f *scheduler.Fai
 // failed returns the result of a call of which nothing is committed. err is the handler's error, and may be nil if
 // the call is spoiled.
 func (inv *invocation[R]) failed(err error) scheduler.Result[R] {
-	tx := inv.tx
+	tx := &inv.tx
 	delay, isPostponed := postponementOf(err)
 	switch {
 	case tx.misuse != nil && !inv.call.Probe:
@@ -201,7 +201,7 @@ func (inv *invocation[R]) failed(err error) scheduler.Result[R] {
 
 // failureOf returns the failure to report for a call's error. It ends Run if the loop may write to none of its topics.
 func (inv *invocation[R]) failureOf(err error) *scheduler.Failure {
-	tx := inv.tx
+	tx := &inv.tx
 	f := &scheduler.Failure{Op: opHandle, Records: len(inv.call.Records), Err: err}
 	if _, isOutput := errors.AsType[*member.OutputError](err); !isOutput {
 		return f
@@ -230,7 +230,7 @@ func (inv *invocation[R]) recordNamedBy(err error) (record R) {
 // succeeded returns the result of a call whose output is committed. It accepts all records except for those that the
 // handler has rejected or left. If a record is rejected and there is no dead-letter topic, the result ends Run instead.
 func (inv *invocation[R]) succeeded() (res scheduler.Result[R]) {
-	a, tx := inv.app, inv.tx
+	a, tx := inv.app, &inv.tx
 	records := inv.call.Records
 	if len(tx.rejected) == 0 && len(tx.skipped) == 0 && tx.leftRecords == 0 {
 		return res

@@ -40,6 +40,8 @@ type Tx struct {
 	group     *group.Source  // the member's consumer group; nil in a share group, and without a loop
 	outputs   *outputTopics  // the loop's checks of output topics; nil without a loop
 
+	one oneRecord // the memory of read and topics in a call of one record
+
 	txn          *earlyTxn // nil if the call cannot write before it returns
 	cannotEnlist error     // why the call cannot use Enlist, or nil if it can
 
@@ -60,6 +62,13 @@ type Tx struct {
 	misuse       error               // the handler's first mistake that no retry fixes; it ends Run
 	timeLimit    time.Duration       // after how long the handler may leave records; 0 if it may not, or after takeTimeLimit
 	leftRecords  int                 // how many records at the end of the input are left for another call
+}
+
+// oneRecord has the arrays behind the slices of a call with one record, as every concurrent call is. That saves
+// an allocation for each.
+type oneRecord struct {
+	read, given [1]*kgo.Record
+	topics      [1]string
 }
 
 // begin prepares a new Tx for a call.

@@ -42,6 +42,8 @@
 //     caller's cancellation breaks the requests of others, which are then retried: TestDoIsCanceledAfterTheWrite.
 //   - kgo drops a partition's position before it joins a generation in which another member can own the partition.
 //     Otherwise txnsession.PolledBy accepts a stale poll: TestPolledAcrossRebalances.
+//   - A record's Recycle finds its pool in the record's context. Otherwise it panics in a loop's handler:
+//     TestHandlerMayRecycleItsRecords.
 //
 // The library also matches five of kgo's texts:
 //

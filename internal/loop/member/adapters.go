@@ -121,7 +121,7 @@ type Call[R comparable] struct {
 	// Ctx is done when the call is undone or has timed out, or when StopTimeout has passed.
 	Ctx context.Context
 	// Join opens the transaction for the rest of the call. Until it has returned nil, the call must
-	// not use the Destination. It may be called only once, and only in a call that is serial or Alone.
+	// not use the Destination. It may be called only once. It is nil unless the call is serial or Alone.
 	Join func() error
 	// Produced counts the output records. The application adds those that it gives to the Destination during the
 	// call, and the member adds those that Finish returns.

@@ -3,6 +3,7 @@ package member
 import (
 	"context"
 	"fmt"
+	"runtime"
 	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -19,9 +20,10 @@ type call struct {
 	joined chan error
 	// granted has the channel of the call's latest request for room, which a GrantRoom closes.
 	granted atomic.Pointer[chan struct{}]
-	// output has what the call still held when it returned, until takeOutput. A call that the scheduler
-	// has abandoned may return after it was discarded.
-	output atomic.Pointer[[]Output]
+	// output has what the call still held when it returned. It belongs to whoever resets hasOutput: see takeOutput. A call
+	// that the scheduler has abandoned may return after it was discarded.
+	output    []Output
+	hasOutput atomic.Bool
 	// discarded is set when the scheduler has dropped the call. If the call is still running then, its
 	// own goroutine must discard the output.
 	discarded atomic.Bool
@@ -36,13 +38,20 @@ var ErrUndone = fmt.Errorf("the call cannot be committed, and its records will b
 
 // takeOutput returns the output of a call that has returned. Only the first caller gets it.
 func (c *call) takeOutput() []Output {
-	if output := c.output.Swap(nil); output != nil {
-		return *output
+	isFirst := c.hasOutput.Swap(false)
+	if !isFirst {
+		return nil
 	}
-	return nil
+	output := c.output
+	c.output = nil
+	return output
 }
 
 // startCall calls the application in a new goroutine.
+//
+// Reusing goroutines would be cheaper, but a handler may return with its goroutine still locked to a thread whose state
+// it has changed. Go then destroys the thread when the goroutine ends. Nothing tells the member of such a lock, so the
+// next call would run on that thread.
 func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 	mayJoin := m.cfg.Scheduler.Concurrency == 1 || sc.Alone
 	contexts := m.newCallContexts(mayJoin)
@@ -53,17 +62,22 @@ func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 	if m.cfg.Table != nil {
 		c.writes = m.cfg.Table.NewWrites(len(sc.Records))
 	}
-	m.calls[sc] = c
+	m.calls.add(sc, c)
 	go m.runCall(contexts, sc, c)
 }
 
 // runCall calls the application, and posts CallDone.
 func (m *Member[R]) runCall(contexts callContexts, sc *scheduler.Call[R], c *call) {
+	growStack()
+	var join func() error
+	if c.joined != nil {
+		join = func() error { return m.join(contexts.live, sc, c) }
+	}
 	inv := m.newInvocation(Call[R]{
 		Call:        sc,
 		Records:     sc.Records,
 		Ctx:         contexts.timed,
-		Join:        func() error { return m.join(contexts.live, sc, c) },
+		Join:        join,
 		Produced:    &c.produced,
 		RequestRoom: func(bytes int64) <-chan struct{} { return m.requestRoom(sc, c, bytes) },
 		Writes:      c.writes,
@@ -74,7 +88,8 @@ func (m *Member[R]) runCall(contexts callContexts, sc *scheduler.Call[R], c *cal
 		if len(m.observers) > 0 && !result.Mark.Skipped { // the application got none of a skipped call's records
 			m.observeCall(c, sc.Began, output)
 		}
-		c.output.Store(&output)
+		c.output = output
+		c.hasOutput.Store(true)
 		if c.discarded.Load() {
 			<-m.ended // a commit may still be calling other promises
 			m.discardOutput(c)
@@ -83,9 +98,21 @@ func (m *Member[R]) runCall(contexts callContexts, sc *scheduler.Call[R], c *cal
 	})
 }
 
+// callStackBytes is about the stack that a call needs besides that of the handler.
+const callStackBytes = 2 << 10
+
+// growStack gives a new goroutine the stack that a call needs. Go would otherwise grow it in the middle of the call, and
+// must then adjust every frame.
+//
+//go:noinline
+func growStack() {
+	var frame [callStackBytes]byte
+	runtime.KeepAlive(&frame)
+}
+
 // forgetContext frees the context of a call that has returned, since its commit may be far off.
 func (m *Member[R]) forgetContext(sc *scheduler.Call[R]) {
-	if c := m.calls[sc]; c != nil {
+	if c := m.calls.of(sc); c != nil {
 		c.cancel = cancelNothing
 	}
 }
@@ -114,16 +141,16 @@ func (m *Member[R]) requestRoom(sc *scheduler.Call[R], c *call, bytes int64) <-c
 
 // discard forgets a call that will not be committed, and drops its output and its writes to the table.
 func (m *Member[R]) discard(sc *scheduler.Call[R]) {
-	c := m.calls[sc]
+	c := m.calls.of(sc)
 	if c == nil {
 		return
 	}
-	delete(m.calls, sc)
+	m.calls.remove(sc)
 	if c.writes != nil {
 		c.writes.Discard()
 	}
 	c.discarded.Store(true)
-	if c.output.Load() != nil {
+	if c.hasOutput.Load() {
 		m.queueCommitJob(func() { m.discardOutput(c) })
 	}
 }

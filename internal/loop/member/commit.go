@@ -25,7 +25,7 @@ func (m *Member[R]) queueOperation(operation func() scheduler.Done[R]) {
 func (m *Member[R]) callsOf(scs []*scheduler.Call[R]) []*call {
 	calls := make([]*call, 0, len(scs))
 	for _, sc := range scs {
-		if c := m.calls[sc]; c != nil {
+		if c := m.calls.of(sc); c != nil {
 			calls = append(calls, c)
 		}
 	}
@@ -51,7 +51,7 @@ func (m *Member[R]) produce(ctx context.Context, produce func(context.Context, *
 // output of earlier calls, and then wakes the call.
 func (m *Member[R]) startWrite(w scheduler.Write[R]) {
 	earlier := m.callsOf(w.Earlier)
-	joining := m.calls[w.Call]
+	joining := m.calls.of(w.Call)
 	m.queueCommitJob(func() {
 		var done scheduler.Done[R]
 		err := m.cfg.Destination.Begin(m.cfg.Contexts.Commit)
@@ -215,7 +215,7 @@ func (m *Member[R]) finishCommit(e scheduler.Event) (_ Commit, isProgress bool) 
 	commit.PassedOver = m.reportPassedOver(c.Calls)
 	m.observeOutput(c.Calls)
 	for _, call := range c.Calls {
-		delete(m.calls, call)
+		m.calls.remove(call)
 		if call.Began.Before(commit.Began) {
 			commit.Began = call.Began
 		}

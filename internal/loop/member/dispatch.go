@@ -29,11 +29,11 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 	case scheduler.StartCall[R]:
 		m.startCall(a.Call)
 	case scheduler.CancelCall[R]:
-		m.calls[a.Call].cancel(ErrUndone)
+		m.calls.of(a.Call).cancel(ErrUndone)
 	case scheduler.GrantRoom[R]:
-		close(*m.calls[a.Call].granted.Load())
+		close(*m.calls.of(a.Call).granted.Load())
 	case scheduler.Keep[R]:
-		m.calls[a.Call].writes.Keep()
+		m.calls.of(a.Call).writes.Keep()
 	case scheduler.Discard[R]:
 		m.discard(a.Call)
 	case scheduler.Write[R]:

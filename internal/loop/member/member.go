@@ -73,26 +73,32 @@ type Member[R comparable] struct {
 	backlogs map[scheduler.PartitionID]*backlog
 
 	// Only the driver uses the remaining fields.
-	calls        map[*scheduler.Call[R]]*call // the started calls that are neither committed nor discarded
-	deadlines    deadlines                    // gives concurrent calls their timeout
-	commitJobs   []func()                     // the jobs that wait for the commit worker, oldest first
-	committing   *scheduler.Commit[R]         // the commit in progress, or nil
-	tableTxn     *changelog.Txn               // the table's part of that commit, or nil
-	commitBegan  time.Time                    // when that commit was started
-	ahead        *ahead                       // the WriteAhead that no operation has taken yet, or nil
-	cancelFetch  context.CancelFunc           // ends the latest poll
-	checkLocksAt time.Time                    // when the locks of the queued records are due for a check
-	paused       bool                         // the scheduler has been told to pause
-	errs         []error                      // the errors that Run will return
+	calls        callTable[R]         // the started calls that are neither committed nor discarded
+	deadlines    deadlines            // gives concurrent calls their timeout
+	commitJobs   []func()             // the jobs that wait for the commit worker, oldest first
+	committing   *scheduler.Commit[R] // the commit in progress, or nil
+	tableTxn     *changelog.Txn       // the table's part of that commit, or nil
+	commitBegan  time.Time            // when that commit was started
+	ahead        *ahead               // the WriteAhead that no operation has taken yet, or nil
+	cancelFetch  context.CancelFunc   // ends the latest poll
+	checkLocksAt time.Time            // when the locks of the queued records are due for a check
+	paused       bool                 // the scheduler has been told to pause
+	errs         []error              // the errors that Run will return
 
 	loggedAddressees []string // the other groups for which a passed-over record has been logged
 }
+
+// These limit the capacity of Member.events, which has room for the results of all concurrent calls.
+const (
+	minEvents = 64
+	maxEvents = 1024
+)
 
 // New returns a member that has not started.
 func New[R comparable](cfg Config[R]) *Member[R] {
 	m := &Member[R]{
 		cfg:          cfg,
-		events:       make(chan scheduler.Event, 64),
+		events:       make(chan scheduler.Event, min(max(cfg.Scheduler.Concurrency, minEvents), maxEvents)),
 		wake:         make(chan struct{}, 1),
 		exited:       make(chan struct{}),
 		ended:        make(chan struct{}),
@@ -100,7 +106,6 @@ func New[R comparable](cfg Config[R]) *Member[R] {
 		commitWorker: make(chan func(), 1),
 		observers:    ObserversOf(cfg.Source.Transport()),
 		sched:        scheduler.New(cfg.Scheduler),
-		calls:        make(map[*scheduler.Call[R]]*call),
 		deadlines:    deadlines{parent: cfg.Contexts.Work, timeout: cfg.Scheduler.CallTimeout},
 		cancelFetch:  func() {},
 	}
@@ -173,6 +178,7 @@ func (m *Member[R]) loop() {
 		case <-stop:
 			stop = nil // one step is enough, in which decide sees that the context is done
 		}
+		e = m.noteSuccesses(e)
 		wakeAt, exit := m.step(e)
 		if exit {
 			return
@@ -184,6 +190,30 @@ func (m *Member[R]) loop() {
 			timer.Reset(time.Until(wakeAt))
 		}
 	}
+}
+
+// noteSuccesses lets concurrent calls that have succeeded together share one step, which costs more than each of their
+// events. It passes e and the events that are waiting behind it to the scheduler, as long as they are such calls.
+// It returns the first other event, or else the last one.
+func (m *Member[R]) noteSuccesses(e scheduler.Event) scheduler.Event {
+	waiting := len(m.events)
+	if waiting == 0 {
+		return e
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	now := time.Now()
+	for range waiting {
+		done, isCall := e.(scheduler.CallDone[R])
+		isSuccess := isCall && !done.Result.Undo && done.Result.Failure == nil
+		if !isSuccess {
+			break
+		}
+		m.forgetContext(done.Call)
+		m.sched.Note(now, e)
+		e = <-m.events
+	}
+	return e
 }
 
 // step passes an event to the scheduler and carries out its actions. wakeAt is when the scheduler needs a

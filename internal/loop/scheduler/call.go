@@ -32,6 +32,9 @@ type Call[R comparable] struct {
 	// LastDelivery means that a share group will not deliver the records again, locked or not.
 	LastDelivery bool
 
+	// Slot belongs to whoever carries out the actions, to find its own state for the call. It starts as 0.
+	Slot int32
+
 	seq              uint64 // the seq at which it was created
 	state            callState
 	records          []*Record[R] // its buffered records; once it is processed, only the accepted and rejected ones
@@ -47,6 +50,10 @@ type Call[R comparable] struct {
 	counted          bool         // its success has been recorded: see succeeded
 	hasSpare         bool         // its record is one of the [spares]
 	repeatsCommitted bool         // it is a probe with a record that is committed already: see [repeats]
+
+	// These are the memory of Records and records if the call has one record, as every concurrent call does.
+	oneValue  [1]R
+	oneRecord [1]*Record[R]
 
 	hasTableWrites bool // it is processed, and no transaction has taken the values that it has written
 
@@ -100,7 +107,7 @@ func (cs *calls[R]) add(c *Call[R]) { cs.running = append(cs.running, c) }
 
 // remove forgets a call that has returned, and reports whether it has kept other calls out of its partitions.
 func (cs *calls[R]) remove(c *Call[R]) (wasExclusive bool) {
-	cs.running = without(cs.running, c)
+	cs.running = withoutOld(cs.running, c)
 	cs.cancelJoin(c)
 	before := len(cs.exclusive)
 	cs.exclusive = without(cs.exclusive, c)

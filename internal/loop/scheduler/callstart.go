@@ -1,6 +1,9 @@
 package scheduler
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 // startCalls starts every call that can start now.
 func (s *Scheduler[R]) startCalls() {
@@ -157,7 +160,8 @@ func (s *Scheduler[R]) tagOf(r *Record[R]) *retry[R] {
 func (s *Scheduler[R]) takeFresh(first *Record[R], limit int) *Call[R] {
 	first, isRotation := s.turns.rotate(first, s.clock.now, s.firstRunnable)
 	limit = s.callSize.lower(limit, 0)
-	recs := make([]*Record[R], 0, min(first.partition.callSize.lower(limit, 0), s.queued))
+	c := new(Call[R])
+	recs := slices.Grow(c.oneRecord[:0], min(first.partition.callSize.lower(limit, 0), s.queued))
 	var ends, isShort bool
 	var work time.Duration // how long recs will take
 	for r := first; r != nil && !ends; {
@@ -177,7 +181,7 @@ func (s *Scheduler[R]) takeFresh(first *Record[R], limit int) *Call[R] {
 			ends, isShort = s.policy.endsCallBefore(first.partition, r.partition, work)
 		}
 	}
-	c := s.newCall(recs)
+	s.initCall(c, recs)
 	c.isShort = isShort
 	c.isRotation = isRotation
 	return c
@@ -213,16 +217,26 @@ func (s *Scheduler[R]) appendRun(recs []*Record[R], first *Record[R], limit int)
 }
 
 func (s *Scheduler[R]) newCall(recs []*Record[R]) *Call[R] {
-	c := &Call[R]{Records: make([]R, len(recs)), Began: s.clock.now, Failures: s.failuresOf(recs), seq: s.clock.nextSeq(), records: recs}
-	for i, r := range recs {
-		c.Records[i] = r.Value
+	c := new(Call[R])
+	s.initCall(c, recs)
+	return c
+}
+
+// initCall gives a new call its records.
+func (s *Scheduler[R]) initCall(c *Call[R], recs []*Record[R]) {
+	c.Began = s.clock.now
+	c.Failures = s.failuresOf(recs)
+	c.seq = s.clock.nextSeq()
+	c.records = recs
+	c.Records = slices.Grow(c.oneValue[:0], len(recs))
+	for _, r := range recs {
+		c.Records = append(c.Records, r.Value)
 		r.call = c
 		c.bytes += int64(r.Size)
 		if r.cause != nil {
 			c.Repeat = true
 		}
 	}
-	return c
 }
 
 // run counts a call as running, and has the application called.

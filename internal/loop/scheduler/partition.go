@@ -221,3 +221,14 @@ func without[T comparable](s []T, v T) []T {
 	}
 	return s
 }
+
+// withoutOld is like without, for an element that is usually near the start. It moves the elements before that one.
+func withoutOld[T comparable](s []T, v T) []T {
+	i := slices.Index(s, v)
+	if i < 0 || i >= len(s)/2 {
+		return without(s, v)
+	}
+	copy(s[1:], s[:i])
+	clear(s[:1])
+	return s[1:]
+}
