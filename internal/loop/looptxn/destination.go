@@ -31,13 +31,7 @@ func (c Destination[R]) Reject(ctx context.Context, _ []R, letters []*kgo.Record
 
 // Commit adds the progress to the transaction, unless StartOffsets has, and commits it.
 func (c Destination[R]) Commit(ctx context.Context, progress scheduler.Commit[R]) (scheduler.Outcome, error) {
-	var err error
-	if c.earlyOffsets != nil {
-		err = c.awaitOffsets()
-	} else {
-		err = c.Acknowledge(ctx, c.Session(), progress)
-	}
-	if err != nil {
+	if err := c.FinishOffsets(ctx, progress); err != nil {
 		return scheduler.Aborted, err
 	}
 	return c.End(ctx)

@@ -31,6 +31,14 @@ func (c Destination[R]) StartOffsets(ctx context.Context, progress scheduler.Com
 	}()
 }
 
+// FinishOffsets adds the progress to the transaction, or waits for StartOffsets to do so.
+func (c Destination[R]) FinishOffsets(ctx context.Context, progress scheduler.Commit[R]) error {
+	if c.earlyOffsets != nil {
+		return c.awaitOffsets()
+	}
+	return c.Acknowledge(ctx, c.Session(), progress)
+}
+
 // awaitOffsets waits for the offsets that StartOffsets has sent, and returns their error. t.earlyOffsets must not be nil.
 func (t *Transactions) awaitOffsets() error {
 	err := <-t.earlyOffsets.result

@@ -161,7 +161,8 @@ func (m *Member[R]) transact(ctx context.Context, c scheduler.Commit[R], calls [
 		return "commit", scheduler.Aborted, err
 	}
 	if overlaps {
-		m.offerNext()
+		outcome, err := m.commitOverlapped(ctx, c)
+		return "commit", outcome, err
 	}
 	outcome, err := m.cfg.Destination.Commit(ctx, c)
 	return "commit", outcome, err

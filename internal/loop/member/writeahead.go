@@ -14,9 +14,12 @@ type Overlapper[R comparable] interface {
 	// Gather announces that records will be produced without a pause until release is called, so that
 	// their partitions are added to the transaction together. It is called after Begin.
 	Gather() (release func())
-	// StartOffsets may start to send the offsets of a commit. It is called before Flush. Flush or Commit
+	// StartOffsets may start to send the offsets of a commit. It is called before Flush. Flush or FinishOffsets
 	// reports the offsets' error, and Abort stops sending them.
 	StartOffsets(ctx context.Context, progress scheduler.Commit[R])
+	// FinishOffsets and End are the two halves of Commit. FinishOffsets returns when the offsets are in the transaction.
+	FinishOffsets(ctx context.Context, progress scheduler.Commit[R]) error
+	End(ctx context.Context) (scheduler.Outcome, error)
 	// Next returns the transaction after the open one, or nil if overlapping the two would not pay. It is
 	// called after a successful Flush, and does no I/O.
 	Next() NextTransaction
@@ -44,6 +47,17 @@ type ahead struct {
 	cancel   context.CancelFunc // stops the writing
 	produced chan struct{}      // is closed when txn has been given all the output, or could not begin
 	done     chan struct{}      // is closed when the goroutine that writes txn has ended
+}
+
+// commitOverlapped is Destination.Commit for a consumer group. It tells the scheduler of each step, so that the next
+// transaction can be prepared in time.
+func (m *Member[R]) commitOverlapped(ctx context.Context, c scheduler.Commit[R]) (scheduler.Outcome, error) {
+	m.offerNext()
+	if err := m.overlapper.FinishOffsets(ctx, c); err != nil {
+		return scheduler.Aborted, err
+	}
+	m.post(scheduler.OffsetsAdded{})
+	return m.overlapper.End(ctx)
 }
 
 // offerNext lets the scheduler write ahead, now that the open transaction's output is written.

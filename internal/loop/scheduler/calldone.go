@@ -62,6 +62,7 @@ func (s *Scheduler[R]) processCall(c *Call[R], res *Result[R]) {
 func (s *Scheduler[R]) callReturned(c *Call[R]) {
 	wasExclusive := s.calls.remove(c)
 	took := s.clock.now.Sub(c.Began)
+	s.fetchPause.noteCall(took)
 	if len(c.records) > 0 {
 		first := c.records[0]
 		if first.chain != nil {

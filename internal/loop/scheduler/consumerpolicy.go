@@ -26,7 +26,7 @@ func (cp consumerPolicy[R]) needsRecords() bool {
 }
 
 func (cp consumerPolicy[R]) recordsToFetch() int {
-	if !cp.needsRecords() || cp.s.quota.anyExpectsRoomSoon() {
+	if !cp.needsRecords() || cp.s.quota.anyExpectsRoomSoon() || cp.s.pausesFetching() {
 		return 0
 	}
 	return cp.s.cfg.MaxRecords
@@ -72,6 +72,7 @@ func (cp consumerPolicy[R]) placeFetched(e Fetched[R]) {
 			cp.take(p, b)
 		}
 	}
+	s.fetchPause.noteFetch(s.isCaughtUp(e), e.RoundTrip, s.fetch.startedAt, s.clock.now)
 }
 
 // take moves a batch into the buffer.

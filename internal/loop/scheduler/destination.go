@@ -21,6 +21,7 @@ type destination[R comparable] struct {
 	operation    operation // the operation in progress
 	startedAt    time.Time // when that operation began
 	commit       Commit[R] // with opCommit, the commit in progress
+	hasOffsets   bool      // only EndTxn is left of that commit: see [OffsetsAdded]
 	isStalled    bool      // the operation has outlasted StallAfter
 	stallReports int       // how often that has been reported
 
@@ -40,11 +41,14 @@ func (d *destination[R]) begin(op operation, now time.Time) {
 
 func (d *destination[R]) setCommit(c Commit[R]) { d.commit = c }
 
+func (d *destination[R]) noteOffsetsAdded() { d.hasOffsets = d.operation == opCommit }
+
 // end forgets the operation in progress, and returns it.
 func (d *destination[R]) end() (operation, Commit[R]) {
 	op, commit := d.operation, d.commit
 	d.operation = opNone
 	d.commit = Commit[R]{}
+	d.hasOffsets = false
 	d.isStalled = false
 	d.stallReports = 0
 	return op, commit

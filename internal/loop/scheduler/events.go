@@ -105,6 +105,8 @@ type Fetched[R comparable] struct {
 	HeldBytes int64
 	// PartBytes is about the size of the records that its next response will have for a partition with a backlog.
 	PartBytes int64
+	// RoundTrip is how long a consumer group's quickest recent Fetch request took. It is 0 if that is unknown.
+	RoundTrip time.Duration
 	// Ends has the offsets at which the logs of some partitions end.
 	Ends    []Offset
 	Failure *Failure
@@ -147,6 +149,9 @@ const (
 
 // Flushed says that the output of the [Commit] in progress is written, and allows a [WriteAhead].
 type Flushed struct{ isEvent }
+
+// OffsetsAdded says that a consumer group's [Commit] has written its output and its offsets, so only EndTxn is left.
+type OffsetsAdded struct{ isEvent }
 
 // Done is the result of a [Write], [Commit], [Abort] or [Release]. Only one of those is in
 // progress at a time.

@@ -18,6 +18,7 @@ type Scheduler[R comparable] struct {
 	// These parts decide what is fetched, and what enters the buffer.
 	buffer     buffer
 	fetch      fetchState
+	fetchPause fetchPause
 	congestion congestion
 	admission  admission[R]
 	arrivals   arrivals[R]
@@ -141,6 +142,8 @@ func (s *Scheduler[R]) apply(e Event) {
 		s.outputRoom.request(e.Call, e.Bytes, s.clock.now)
 	case Flushed:
 		s.writeAhead.setFlushed(s.destination.operation == opCommit && !s.destination.commit.Trial)
+	case OffsetsAdded:
+		s.destination.noteOffsetsAdded()
 	case Done[R]:
 		s.operationDone(e.Outcome, &e.Result)
 	case CheckLocks[R]:

@@ -34,6 +34,7 @@ type membership struct {
 	abandon context.CancelFunc
 
 	fetchWatch fetchWatch  // has a lock of its own
+	roundTrip  roundTrip   // has a lock of its own
 	sizer      *fetchSizer // has a lock of its own
 
 	owned ownership
@@ -110,11 +111,12 @@ func (h hooks) OnBrokerWrite(broker kgo.BrokerMetadata, key int16, _ int, _, _ t
 	}
 }
 
-// OnBrokerE2E notices whether fetches are empty, and how large they are.
+// OnBrokerE2E notices whether fetches are empty, how large they are, and how long they take.
 func (h hooks) OnBrokerE2E(broker kgo.BrokerMetadata, key int16, e2e kgo.BrokerE2E) {
 	h.ms.fetchWatch.noteResponse(broker.NodeID, kmsg.Key(key), e2e)
 	if key == int16(kmsg.Fetch) {
 		h.ms.sizer.noteResponse(broker.NodeID, int64(e2e.BytesRead))
+		h.ms.roundTrip.note(e2e.DurationE2E())
 	}
 }
 
