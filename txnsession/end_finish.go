@@ -169,7 +169,8 @@ func (s *Session) adoptNextLocked(t *transaction, r reply) {
 		return // the next identity belongs to the writer
 	}
 	s.markers = s.tc.NewMarkers(r.node, s.id, t.began, s.markers)
-	s.confirmation = s.newConfirmation(t, r.took)
+	s.markers.DelaySeeing(s.confirmationDelay(r.took))
+	s.confirmation = confirmation{of: t.ident}
 	if r.resp.ProducerID >= 0 && r.resp.ProducerEpoch >= 0 {
 		s.adoptLocked(identity{ID: r.resp.ProducerID, Epoch: r.resp.ProducerEpoch})
 	} else if t.tv2() {

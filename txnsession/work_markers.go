@@ -18,9 +18,10 @@ import (
 //   - before TV2, unless many sessions can share a poll;
 //   - in txnloop, which alternates between two IDs, unless it writes ahead (internal/loop/looptxn).
 //
-// A write may guess that the markers are written, but Pool.Acquire guarantees it and so never guesses.
-// Its poll also covers the pool's idle IDs. With long round trips, a busy pool starts polling at
-// Release. Pool.Do promises nothing about markers, and waits like any session.
+// A write may guess that the markers are written, and most of its transactions then send only one poll.
+// Pool.Acquire guarantees the markers, and so never guesses. Its poll also covers the pool's idle
+// IDs. With long round trips, a busy pool starts polling at Release. Pool.Do promises nothing about
+// markers, and waits like any session.
 //
 // These alternatives were rejected:
 //

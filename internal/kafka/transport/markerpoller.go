@@ -24,7 +24,7 @@ type markerPoller struct {
 	ended atomic.Uint64 // number of this client's transactions that have ended at the coordinator
 
 	mu      sync.Mutex // guards what follows
-	listed  []*Markers // markers to include in polls; only watched ones cause a poll
+	listed  []*Markers // markers to include in polls; only some cause one: see Markers.causesPolls
 	pace    markerPace
 	running bool      // the goroutine of run is active
 	next    time.Time // scheduled end of the latest pause
@@ -54,13 +54,20 @@ func (p *markerPoller) watch(m *Markers) {
 	}
 	m.deadline = time.Now().Add(markerWaitLimit)
 	p.list(m)
-	switch {
-	case !p.running:
-		p.running = p.c.spawn(p.run)
-		if !p.running {
-			m.finish()
-		}
-	case p.pace.latest(m).Before(p.next): // one slow transaction must not delay the others
+	if p.running {
+		p.wakeFor(m)
+		return
+	}
+	p.running = p.c.spawn(p.run)
+	if !p.running {
+		m.finish()
+	}
+}
+
+// wakeFor interrupts a pause that would end too late for m, so that one slow transaction does not delay the others. The
+// poller's mu is held.
+func (p *markerPoller) wakeFor(m *Markers) {
+	if p.pace.latest(m).Before(p.next) {
 		select {
 		case p.wake <- struct{}{}:
 		default:
@@ -71,6 +78,10 @@ func (p *markerPoller) watch(m *Markers) {
 // watchToEnd is like watch, but keeps polling even if a write has guessed. The poller's mu is held.
 func (p *markerPoller) watchToEnd(m *Markers) {
 	m.needsProof = true
+	if m.isTrusted { // its polls have stopped, so they must start again
+		m.isTrusted = false
+		m.deadline = time.Time{}
+	}
 	p.watch(m)
 }
 
@@ -103,7 +114,7 @@ func (p *markerPoller) nextPause() (time.Duration, bool) {
 	p.listed = slices.DeleteFunc(p.listed, func(m *Markers) bool { return !m.Pending() })
 	p.running = false
 	for _, m := range p.listed {
-		if !m.isWatched() {
+		if !m.causesPolls() {
 			continue
 		}
 		at := p.pace.latest(m)
@@ -122,15 +133,14 @@ func (p *markerPoller) appendDue(due []*Markers, now time.Time) ([]*Markers, tim
 	defer p.mu.Unlock()
 	deadline := now.Add(markerWaitLimit)
 	for _, m := range p.listed {
-		watched := m.isWatched()
-		isExpired := watched && now.After(m.deadline)
+		isExpired := m.causesPolls() && now.After(m.deadline)
 		if m.Pending() && (isExpired || p.c.ctx.Err() != nil) {
 			m.finish()
 		}
 		if !m.Pending() {
 			continue
 		}
-		if watched && m.deadline.Before(deadline) {
+		if m.causesPolls() && m.deadline.Before(deadline) {
 			deadline = m.deadline
 		}
 		if pauseUntil(p.pace.earliest(m), now) == 0 {
@@ -189,8 +199,8 @@ func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing, comp
 		if _, ok := slices.BinarySearch(missing, m.id); ok {
 			m.misses++
 			m.missingFor = sentAt.Sub(m.ended)
-			if m.isWatched() && p.pace.trustGuess(m) {
-				m.deadline = time.Time{} // the markers stay listed, so another session's poll may still find them
+			if m.causesPolls() && p.pace.trustGuess(m) {
+				m.isTrusted = true // the markers stay listed, so another session's poll may still find them
 			}
 		} else if m.Pending() {
 			_, isComplete := slices.BinarySearch(complete, m.id)
@@ -198,7 +208,9 @@ func (p *markerPoller) applyPoll(due []*Markers, sentAt time.Time, missing, comp
 			if isComplete && m.twin != nil {
 				m.twin.finish()
 			}
-			p.pace.learn(m.missingFor, sentAt.Sub(m.ended))
+			if !m.isTrusted { // a poll that comes by chance is usually late, and would confirm any estimate
+				p.pace.learn(m.missingFor, sentAt.Sub(m.ended))
+			}
 			m.finish()
 		}
 	}

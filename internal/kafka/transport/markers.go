@@ -17,26 +17,28 @@ const markerWaitLimit = time.Second
 // Waiting is only an optimization, so it also stops if the coordinator does not report the
 // state. A nil *Markers is never pending.
 type Markers struct {
-	poller         *markerPoller
-	id             string        // transactional ID
-	number         uint64        // sequence number among the coordinator's transactions
-	others         uint64        // number of transactions that have ended at the coordinator since this ID's previous one
-	hasOwnLane     bool          // a write that has to wait for the markers delays no other session
-	slack          time.Duration // how long a poll may be delayed so that others can share it
-	ended          time.Time     // when the EndTxn response arrived
-	firstPollAfter time.Duration // how long after the EndTxn the first poll is sent at the earliest
-	isOver         atomic.Bool   // the wait for the markers has ended, for whatever reason
-	isSeen         atomic.Bool   // a poll has shown that the transaction is complete
+	poller     *markerPoller
+	id         string        // transactional ID
+	number     uint64        // sequence number among the coordinator's transactions
+	others     uint64        // number of transactions that have ended at the coordinator since this ID's previous one
+	hasOwnLane bool          // a write that has to wait for the markers delays no other session
+	slack      time.Duration // how long a poll may be delayed so that others can share it
+	ended      time.Time     // when the EndTxn response arrived
+	isOver     atomic.Bool   // the wait for the markers has ended, for whatever reason
+	isSeen     atomic.Bool   // a poll has shown that the transaction is complete
 
 	// The following fields are guarded by poller.mu.
-	done       chan struct{} // closed when the wait is over; nil until somebody waits
-	twin       *Markers      // SeeComplete's separate wait for the same markers, if any
-	listed     bool          // the markers were added to poller.listed
-	deadline   time.Time     // when polling stops; zero until the markers are watched
-	guess      time.Time     // when writes stop waiting for a poll; zero: never
-	needsProof bool          // somebody may wait for the markers who must not guess
-	misses     int           // number of polls that found the markers missing
-	missingFor time.Duration // how long after the EndTxn the markers were last seen to be missing
+	done           chan struct{} // closed when the wait is over; nil until somebody waits
+	twin           *Markers      // SeeComplete's separate wait for the same markers, if any
+	listed         bool          // the markers were added to poller.listed
+	deadline       time.Time     // when polling stops; zero until the markers are watched
+	guess          time.Time     // when writes stop waiting for a poll; zero: never
+	needsProof     bool          // somebody may wait for the markers who must not guess
+	isTrusted      bool          // the markers are watched, but cause no more polls: see markerPace.trustGuess
+	seeAfter       time.Duration // the firstPollAfter for the twin
+	firstPollAfter time.Duration // how long after the EndTxn the first poll is sent at the earliest
+	misses         int           // number of polls that found the markers missing
+	missingFor     time.Duration // how long after the EndTxn the markers were last seen to be missing
 }
 
 // NewMarkers returns the markers of a transaction whose EndTxn response just arrived from
@@ -59,6 +61,9 @@ func (m *Markers) Pending() bool { return m != nil && !m.isOver.Load() }
 
 // isWatched reports whether polling for the markers has begun. The poller's mu is held.
 func (m *Markers) isWatched() bool { return !m.deadline.IsZero() }
+
+// causesPolls reports whether the poller must send a request for the markers. The poller's mu is held.
+func (m *Markers) causesPolls() bool { return m.isWatched() && !m.isTrusted }
 
 // finish ends the wait. The poller's mu is held.
 func (m *Markers) finish() {
@@ -98,19 +103,37 @@ func (m *Markers) Confirm(ctx, other context.Context) error {
 }
 
 // SeeComplete reports whether the coordinator, which it returns, has said that the transaction is complete. Unlike
-// the other waits, it takes no failed poll for a yes. It shares its polls with them, and prolongs none. It causes no poll
-// itself until firstPollAfter has passed since the EndTxn.
-func (m *Markers) SeeComplete(ctx context.Context, firstPollAfter time.Duration) (node int32, isComplete bool) {
-	twin := &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended, firstPollAfter: firstPollAfter}
+// the other waits, it takes no failed poll for a yes. It shares its polls with them, and prolongs none.
+func (m *Markers) SeeComplete(ctx context.Context) (node int32, isComplete bool) {
+	twin := m.newTwin()
 	defer twin.Drop()
-	m.ifPending(func(p *markerPoller, m *Markers) {
-		m.twin = twin
-		p.list(m)
-	})
+	m.AddToNextDescribe()
 	if !m.isSeen.Load() {
 		_ = twin.Confirm(ctx, ctx) // isSeen has the result
 	}
 	return m.poller.node, m.isSeen.Load() || twin.isSeen.Load()
+}
+
+func (m *Markers) newTwin() *Markers {
+	m.poller.mu.Lock()
+	defer m.poller.mu.Unlock()
+	m.twin = &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended, firstPollAfter: m.seeAfter}
+	return m.twin
+}
+
+// DelaySeeing keeps SeeComplete from causing a poll until d has passed since the EndTxn. It replaces an earlier delay,
+// even while SeeComplete runs.
+func (m *Markers) DelaySeeing(d time.Duration) {
+	if m == nil {
+		return
+	}
+	m.poller.mu.Lock()
+	defer m.poller.mu.Unlock()
+	m.seeAfter = d
+	if m.twin.Pending() {
+		m.twin.firstPollAfter = d
+		m.poller.wakeFor(m.twin)
+	}
 }
 
 // AddToNextDescribe includes m in the next DescribeTransactions sent for other markers, if
@@ -129,7 +152,7 @@ func (m *Markers) WatchIfDistant() {
 // Drop stops waiting for the markers.
 func (m *Markers) Drop() { m.ifPending(func(_ *markerPoller, m *Markers) { m.finish() }) }
 
-// DropUnlessWatched is like Drop, unless the markers are being polled.
+// DropUnlessWatched is like Drop, unless the markers are watched.
 func (m *Markers) DropUnlessWatched() {
 	m.ifPending(func(_ *markerPoller, m *Markers) {
 		if !m.isWatched() {

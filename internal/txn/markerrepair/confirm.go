@@ -4,7 +4,6 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"time"
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
@@ -31,9 +30,8 @@ func (t *Txn) Expects(key coordinator.Partition) (isExpected, isSuspect bool) {
 }
 
 // Confirm forgets the markers that the coordinator cannot have dropped, up to those of the transaction last. It
-// repairs nothing and delays no write. If it finds an outage, the next write there waits for a check. firstPollAfter is
-// for [transport.Markers.SeeComplete].
-func (h *Handle) Confirm(ctx context.Context, last coordinator.Identity, markers *transport.Markers, firstPollAfter time.Duration) {
+// repairs nothing and delays no write. If it finds an outage, the next write there waits for a check.
+func (h *Handle) Confirm(ctx context.Context, last coordinator.Identity, markers *transport.Markers) {
 	l := h.ledger.Load()
 	if l == nil || !l.w.tc.Repairs(ctx, l.id) {
 		return
@@ -44,7 +42,7 @@ func (h *Handle) Confirm(ctx context.Context, last coordinator.Identity, markers
 		return
 	}
 	// The order matters: until it has completed the transaction, the coordinator may yet drop a marker.
-	node, isComplete := markers.SeeComplete(ctx, firstPollAfter)
+	node, isComplete := markers.SeeComplete(ctx)
 	if !isComplete {
 		return
 	}

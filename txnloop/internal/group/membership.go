@@ -116,6 +116,8 @@ func (h hooks) OnBrokerE2E(broker kgo.BrokerMetadata, key int16, e2e kgo.BrokerE
 	h.ms.fetchWatch.noteResponse(broker.NodeID, kmsg.Key(key), e2e)
 	if key == int16(kmsg.Fetch) {
 		h.ms.sizer.noteResponse(broker.NodeID, int64(e2e.BytesRead))
+	}
+	if key == int16(kmsg.Fetch) && e2e.Err() == nil { // a request can fail in no time
 		h.ms.roundTrip.note(e2e.DurationE2E())
 	}
 }
