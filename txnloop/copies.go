@@ -15,16 +15,16 @@ import (
 func (t *Tx) copyInput() []*kgo.Record {
 	t.copies = copyRecords(t.read)
 	t.topics = t.one.topics[:0]
-	given := slices.Grow(t.one.given[:0], len(t.copies))
+	given := make([]*kgo.Record, len(t.copies)) // the handler may keep it, so it must not be a part of t
 	for i := range t.copies {
 		r := &t.copies[i]
 		kgocompat.DisableRecycle(r)
-		given = append(given, r)
+		given[i] = r
 		if !t.oneTopic && r.Topic != "" && !slices.Contains(t.topics, r.Topic) {
 			t.topics = append(t.topics, r.Topic)
 		}
 	}
-	return slices.Clip(given)
+	return given
 }
 
 // copyRecords returns copies that share no memory with the records, in three allocations.

@@ -67,8 +67,8 @@ type Tx struct {
 // oneRecord has the arrays behind the slices of a call with one record, as every concurrent call is. That saves
 // an allocation for each.
 type oneRecord struct {
-	read, given [1]*kgo.Record
-	topics      [1]string
+	read   [1]*kgo.Record
+	topics [1]string
 }
 
 // begin prepares a new Tx for a call.
