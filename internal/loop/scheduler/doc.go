@@ -42,6 +42,8 @@
 //     that has waited for it starts: see table.go.
 //  15. Commits that write a partition of a table are on average [Config.TableSpacing] apart, unless other work waits for
 //     them: see spacing.go.
+//  16. A consumer group's member that has caught up pauses between fetches, but only while new records would have to wait
+//     anyway: see fetchpause.go.
 //
 // TestSimulation checks the rules by feeding a scheduler failures, late results, rebalances and unknown
 // outcomes from 10,000 seeds, and testdata has scripts of events. The simulation only models the

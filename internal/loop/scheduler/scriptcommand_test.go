@@ -12,13 +12,15 @@ import (
 
 // execute runs one command:
 //
-//	new WIRING [concurrency=N] [max-records=N] [max-bytes=N] [max-ranges=N] [no-dead-letters]
+//	new WIRING [concurrency=N] [max-records=N] [max-bytes=N] [max-ranges=N] [batch-wait=DURATION] [no-dead-letters]
 //	assign|revoke|suspend|lose TOPIC...
 //	rejoin|pause|resume|stop|status
 //	fetched [a0 a1/KEY a2..5 a@NEXT]... [more] [error] [old-epoch] [old-rewind] [leader-epoch=N] [next-to-last|last]
+//	        [round-trip=DURATION] [log-end=N]
 //	return RECORD [OPTION]...     finishes the call that starts with RECORD; see options.resultOf
 //	join RECORD
 //	flushed                       allows writing ahead of the commit
+//	offsets-added                 leaves only EndTxn of the commit
 //	done [OPTION]...              finishes the operation; see options.outcomeOf
 //	locks [expiring=RECORDS] [returned=RECORDS]
 //	peeked RECORD
@@ -53,6 +55,8 @@ func (s *script) execute(command string, args []string) {
 		s.step(scheduler.JoinRequested[*record]{Call: s.callOf(args[0])})
 	case "flushed":
 		s.step(scheduler.Flushed{})
+	case "offsets-added":
+		s.step(scheduler.OffsetsAdded{})
 	case "done":
 		s.finishOperation(opts)
 	case "locks":
@@ -75,11 +79,20 @@ func (s *script) duration(text string) time.Duration {
 	return d
 }
 
+// durationOf returns the value of an option, or 0 if it is absent.
+func (s *script) durationOf(opts options, name string) time.Duration {
+	if !opts.has(name) {
+		return 0
+	}
+	return s.duration(strings.Join(opts[name], ""))
+}
+
 func (s *script) reset(w wiring, opts options) {
 	cfg := w.config()
 	cfg.Concurrency = opts.number("concurrency", cfg.Concurrency)
 	cfg.MaxRecords = opts.number("max-records", cfg.MaxRecords)
 	cfg.MaxBytes = int64(opts.number("max-bytes", int(cfg.MaxBytes)))
+	cfg.BatchWait = s.durationOf(opts, "batch-wait")
 	cfg.DeadLetters = !opts.has("no-dead-letters")
 	if n := opts.number("max-ranges", 0); n > 0 {
 		cfg.FitsGaps = func(o scheduler.Offset) bool { return len(o.Finished.Ranges) <= n }
@@ -126,7 +139,7 @@ func (s *script) parseRecords(text string) (recs []scheduler.Record[*record]) {
 
 func (s *script) fetched(args []string, opts options) {
 	s.require(s.fetching, "no fetch is in progress")
-	e := scheduler.Fetched[*record]{More: opts.has("more"), Turnover: !opts.has("more")}
+	e := scheduler.Fetched[*record]{More: opts.has("more"), Turnover: !opts.has("more"), RoundTrip: s.durationOf(opts, "round-trip")}
 	if opts.has("error") {
 		e.Failure = &scheduler.Failure{Op: "poll", Err: errBroker}
 	}
@@ -141,6 +154,7 @@ func (s *script) fetched(args []string, opts options) {
 		}
 		b := &e.Batches[len(e.Batches)-1]
 		b.Delivery = opts.delivery()
+		b.End = int64(opts.number("log-end", 0))
 		if opts.has("old-epoch") {
 			b.Partition.Epoch = s.ids[topic].Epoch - 1
 		}

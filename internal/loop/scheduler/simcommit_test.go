@@ -69,13 +69,20 @@ func (w *world) checkNoJoinedCall() {
 	}
 }
 
-// flushSoon reports the output of the commit in progress as written, unless that ends first.
+// flushSoon reports the output of the commit in progress as written, and later its offsets, unless that ends first.
 func (w *world) flushSoon() {
 	number := w.transactions
-	w.after(w.upTo(3*time.Millisecond), func() {
-		if w.busy && w.open && w.committing != nil && w.transactions == number {
+	isCommitting := func() bool { return w.busy && w.open && w.committing != nil && w.transactions == number }
+	flushTakes := w.upTo(3 * time.Millisecond)
+	w.after(flushTakes, func() {
+		if isCommitting() {
 			w.isFlushed = true
 			w.post(scheduler.Flushed{})
+		}
+	})
+	w.after(4*flushTakes, func() {
+		if isCommitting() {
+			w.post(scheduler.OffsetsAdded{})
 		}
 	})
 }

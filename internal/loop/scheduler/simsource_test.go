@@ -171,6 +171,9 @@ func (w *world) poll() {
 		return
 	}
 	e.Turnover = !e.More
+	if w.isOrdered() {
+		e.RoundTrip = 100 * time.Microsecond // so short that the member pauses during most slow commits
+	}
 	w.waiting = false
 	w.after(w.upTo(time.Duration(pick(w, 2, 2, 2, 30))*time.Millisecond), func() {
 		w.fetching = false

@@ -11,6 +11,7 @@ func init() {
 	const (
 		congestion, admission, quota, policy = "congestion.go", "admission.go", "bufferquota.go", "consumerpolicy.go"
 		turns, slowCalls, keyLead, yield     = "turns.go", "slowcalls.go", "keylead.go", "yield.go"
+		fetchPause                           = "fetchpause.go"
 
 		loop, scorecard = "txnloop", "txnloop/internal/scorecard"
 
@@ -106,6 +107,15 @@ func init() {
 		flowMutant("flow/backlog-delays-the-bisection-of-a-failed-batch", "TestScripts", slowCalls, "mayBeSlow := t.slow.took > 0", "mayBeSlow := false"),
 		flowMutant("flow/healthy-partition-waits-for-two-slow-failures-in-a-row", "TestFailingSharePartitionDelaysNoOther",
 			slowCalls, "wasUndone && took >= SlowCall", "false").in(loop),
+
+		// When a member that has caught up pauses between fetches: fetchpause.go.
+		flowMutant("flow/fetches-for-each-record-during-a-commit", "TestScripts", fetchPause, "return !s.clock.dueOrWake(s.commitPauseEnd())", "return false"),
+		flowMutant("flow/fetches-for-each-record-of-a-waiting-batch", "TestScripts", fetchPause, "return !s.clock.dueOrWake(s.batchPauseEnd())", "return false"),
+		flowMutant("flow/pauses-until-the-commit-ends", "TestScripts", fetchPause, "|| s.destination.hasOffsets", ""),
+		flowMutant("flow/pauses-beside-a-backlog", "TestScripts", fetchPause, "p.lag() > 0", "false"),
+		flowMutant("flow/pauses-although-calls-are-slow", "TestScripts", fetchPause, "- callWeight*fp.lastCall", ""),
+		flowMutant("flow/pauses-for-less-than-two-round-trips", "TestScripts", fetchPause, "&& length >= 2*(fp.roundTrip+minFetchPause)", ""),
+		flowMutant("flow/pauses-until-the-records-are-needed", "TestScripts", fetchPause, "timeLeft/2", "timeLeft"),
 
 		// How far calls run ahead of a slow key: keylead.go.
 		flowMutant("flow/other-keys-run-ahead-of-a-bottleneck-key-without-limit", "TestOneSlowCallDoesNotEndADrain",
