@@ -33,6 +33,11 @@
 //   - standstill is the longest time, in seconds, for which a partition had a record that could run, and
 //     did not advance.
 //
+// The workloads whose input is all steady have three more:
+//
+//   - fetches is the number of Fetch requests per transaction. Requests take most of the CPU time of a loop that keeps up.
+//   - p50 and p99 are the time from write to commit, in milliseconds.
+//
 // # Bad records
 //
 // TestBadRecords has workloads of its own, in testdata/badrecords.txt. For 30 s, 100 records a second arrive in one

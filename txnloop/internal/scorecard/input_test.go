@@ -24,8 +24,9 @@ type workload struct {
 	name    string
 	tenants []tenant
 
-	brokers   int           // default 1
-	roundTrip time.Duration // of each of the loop's requests, default 1 ms
+	brokers     int           // default 1
+	roundTrip   time.Duration // of each of the loop's requests, default 1 ms
+	replication time.Duration // what each step of the loop's commits takes in addition
 
 	group           groupKind
 	members         int // default 1
@@ -33,11 +34,13 @@ type workload struct {
 	commitsPastGaps bool
 	isBatch         bool          // the handler does not use Each
 	callCost        time.Duration // what a call of a batch handler takes in addition to its records
+	batchWait       time.Duration
 
 	scale      int // divides the default sizes of the buffer, batches and fetches; default 16
 	batchBytes int // of the input before scaling, default 1 MiB
 
 	restarts bool // a second run measures the calls that a restart repeats
+	keepsUp  bool // all input is steady, so fetches per transaction and latency are measured
 }
 
 func (w workload) withDefaults() workload {

@@ -14,12 +14,13 @@ import (
 func (r *run) scores(heapGrowth int64) scores {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	var took, longestDelay time.Duration
+	var took time.Duration
+	var delays []time.Duration // of the records that were written while the loop ran
 	for id, h := range r.histories {
 		committedAt := h.committed.Sub(r.firstCall)
 		took = max(took, committedAt)
 		if in := r.inputs[id]; in.writtenAt > 0 {
-			longestDelay = max(longestDelay, committedAt-in.writtenAt)
+			delays = append(delays, committedAt-in.writtenAt)
 		}
 	}
 	s := scores{
@@ -31,9 +32,18 @@ func (r *run) scores(heapGrowth int64) scores {
 		requests:   float64(r.loopTraffic.requests.Load()),
 		heap:       float64(heapGrowth) / float64(r.members*r.bufferBytes()),
 		standstill: r.longestStandstill().Seconds(),
+		fetches:    notMeasured,
+		p50:        notMeasured,
+		p99:        notMeasured,
 	}
-	if longestDelay > 0 {
-		s[delay] = longestDelay.Seconds()
+	slices.Sort(delays)
+	if len(delays) > 0 {
+		s[delay] = delays[len(delays)-1].Seconds()
+	}
+	if r.keepsUp {
+		s[fetches] = float64(r.loopTraffic.fetches.Load()) / float64(r.loopTraffic.transactions.Load())
+		s[p50] = float64(delays[len(delays)/2]) / float64(ms)
+		s[p99] = float64(delays[len(delays)*99/100]) / float64(ms)
 	}
 	return s
 }

@@ -3,6 +3,7 @@ package scorecard_test
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"net"
 	"sync/atomic"
 	"time"
@@ -12,7 +13,10 @@ import (
 )
 
 // traffic is a hook that counts the requests and bytes of clients.
-type traffic struct{ requests, produced, fetched atomic.Int64 }
+type traffic struct {
+	requests, fetches, transactions atomic.Int64
+	produced, fetched               atomic.Int64 // bytes
+}
 
 func (t *traffic) OnBrokerE2E(_ kgo.BrokerMetadata, key int16, e kgo.BrokerE2E) {
 	t.requests.Add(1)
@@ -20,21 +24,38 @@ func (t *traffic) OnBrokerE2E(_ kgo.BrokerMetadata, key int16, e kgo.BrokerE2E) 
 	case kmsg.Produce.Int16():
 		t.produced.Add(int64(e.BytesWritten))
 	case kmsg.Fetch.Int16(), kmsg.ShareFetch.Int16():
+		t.fetches.Add(1)
 		t.fetched.Add(int64(e.BytesRead))
+	case kmsg.EndTxn.Int16():
+		t.transactions.Add(1)
 	}
 }
 
 type dialFunc = func(ctx context.Context, network, addr string) (net.Conn, error)
 
-// withDelay returns a dialer whose requests reach the broker after the delay.
-func withDelay(dial dialFunc, delay time.Duration) dialFunc {
+// network says how long a request takes to reach the broker.
+type network struct{ roundTrip, replication time.Duration }
+
+// delayOf adds the time for replication to the steps of a commit. kgo writes each request in one piece.
+func (n network) delayOf(request []byte) time.Duration {
+	const sizeBytes = 4
+	switch kmsg.Key(binary.BigEndian.Uint16(request[sizeBytes:])) {
+	case kmsg.Produce, kmsg.TxnOffsetCommit, kmsg.EndTxn:
+		return n.roundTrip + n.replication
+	default:
+		return n.roundTrip
+	}
+}
+
+// withDelay returns a dialer whose requests pass through n.
+func withDelay(dial dialFunc, n network) dialFunc {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		conn, err := dial(ctx, network, addr)
 		if err != nil {
 			return nil, err
 		}
 		open, cancel := context.WithCancel(context.WithoutCancel(ctx))
-		c := &delayedConn{Conn: conn, delay: delay, inFlight: make(chan packet, 64), closed: open.Done(), cancel: cancel}
+		c := &delayedConn{Conn: conn, network: n, inFlight: make(chan packet, 64), closed: open.Done(), cancel: cancel}
 		go c.deliver()
 		return c, nil
 	}
@@ -44,7 +65,7 @@ func withDelay(dial dialFunc, delay time.Duration) dialFunc {
 type delayedConn struct {
 	net.Conn
 
-	delay    time.Duration
+	network  network
 	inFlight chan packet
 	closed   <-chan struct{}
 	cancel   context.CancelFunc
@@ -57,7 +78,7 @@ type packet struct {
 
 func (c *delayedConn) Write(data []byte) (int, error) {
 	select {
-	case c.inFlight <- packet{bytes.Clone(data), time.Now().Add(c.delay)}:
+	case c.inFlight <- packet{bytes.Clone(data), time.Now().Add(c.network.delayOf(data))}:
 		return len(data), nil
 	case <-c.closed:
 		return 0, net.ErrClosed

@@ -200,7 +200,7 @@ func (r *run) readOutput(cl *kgo.Client) {
 // startLoop starts a process with one loop. stop shuts it down cleanly.
 func (r *run) startLoop() (stop func()) {
 	nc, err := netclient.New(slices.Concat(r.cluster.Opts(), []kgo.Opt{
-		kgo.Dialer(withDelay(r.dial, r.roundTrip)), netclient.WithHooks(&r.loopTraffic, r),
+		kgo.Dialer(withDelay(r.dial, network{r.roundTrip, r.replication})), netclient.WithHooks(&r.loopTraffic, r),
 		kgo.WithLogger(kgo.BasicLogger(io.Discard, kgo.LogLevelError, nil)),
 	})...)
 	require.NoError(r.t, err)
@@ -208,6 +208,9 @@ func (r *run) startLoop() (stop func()) {
 	opts := []txnloop.Opt{txnloop.Members(r.members), txnloop.Concurrency(r.concurrency), txnloop.MaxBufferedBytes(int64(r.bufferBytes()))}
 	if r.commitsPastGaps {
 		opts = append(opts, txnloop.CommitPastGaps())
+	}
+	if r.batchWait > 0 {
+		opts = append(opts, txnloop.BatchWait(r.batchWait))
 	}
 	handler := txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, rec *kgo.Record) error {
 		return r.handle(ctx, tx, []*kgo.Record{rec})

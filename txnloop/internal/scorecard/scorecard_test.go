@@ -91,9 +91,15 @@ func TestStoredFileMatchesTheWorkloads(t *testing.T) {
 }
 
 func TestOnlyWorseValuesAreRegressions(t *testing.T) {
-	stored := scores{speed: 0.8, fetched: 2, delay: 1, repeated: 100, buffer: 0.5, requests: 1000, heap: 1, standstill: 60}
-	slightlyWorse := scores{speed: 0.79, fetched: 2.1, delay: 1.1, repeated: 105, buffer: 0.52, requests: 1050, heap: 1.1, standstill: 65}
-	muchWorse := scores{speed: 0.6, fetched: 3, delay: 2, repeated: 200, buffer: 0.8, requests: 1500, heap: 2, standstill: 120}
+	stored := scores{
+		speed: 0.8, fetched: 2, delay: 1, repeated: 100, buffer: 0.5, requests: 1000, heap: 1, standstill: 60, fetches: 10, p50: 50, p99: 70,
+	}
+	slightlyWorse := scores{
+		speed: 0.79, fetched: 2.1, delay: 1.1, repeated: 105, buffer: 0.52, requests: 1050, heap: 1.1, standstill: 65, fetches: 11, p50: 53, p99: 75,
+	}
+	muchWorse := scores{
+		speed: 0.6, fetched: 3, delay: 2, repeated: 200, buffer: 0.8, requests: 1500, heap: 2, standstill: 120, fetches: 15, p50: 60, p99: 85,
+	}
 	var w workload
 	assert.Empty(t, w.regressions(stored, slightlyWorse))
 	assert.Empty(t, w.regressions(muchWorse, stored))

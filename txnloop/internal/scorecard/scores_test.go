@@ -17,6 +17,9 @@ const (
 	requests
 	heap
 	standstill
+	fetches
+	p50
+	p99
 	numMetrics
 )
 
@@ -48,6 +51,9 @@ var columns = [numMetrics]struct {
 	// The heap is a single sample, which may come before or after a response.
 	heap:       {"heap", 2, tolerance{absolute: 0.50}},
 	standstill: {"standstill", 0, tolerance{absolute: 5, relative: 0.25}},
+	fetches:    {"fetches", 1, tolerance{absolute: 0.5, relative: 0.15}},
+	p50:        {"p50", 0, tolerance{absolute: 1, relative: 0.10}},
+	p99:        {"p99", 0, tolerance{absolute: 1, relative: 0.10}},
 }
 
 // noise multiplies the tolerances of the workloads that vary more than the others between runs. Each

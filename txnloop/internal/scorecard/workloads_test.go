@@ -9,6 +9,11 @@ func healthy(partition int, call time.Duration) tenant {
 	return tenant{first: partition, partitions: 1, records: 60, size: 100, keys: unique, call: call, from: 2 * time.Second, every: 230 * ms}
 }
 
+// steady is a tenant whose records arrive in six partitions, one at a time.
+func steady(records int, every, call time.Duration) []tenant {
+	return []tenant{{partitions: 6, records: records, size: 100, keys: unique, call: call, every: every}}
+}
+
 // workloads is in the order of the stored file.
 var workloads = []workload{
 	// Backlogs, one call at a time.
@@ -46,8 +51,13 @@ var workloads = []workload{
 	{name: "share-p12-c16-members", group: shareWithClaims, concurrency: 16, members: 3, brokers: 3, tenants: []tenant{{partitions: 12, records: 3600, size: 500, call: 200 * ms}}},
 
 	// Steady input.
-	{name: "steady-p12", tenants: []tenant{{partitions: 12, records: 500, size: 500, keys: zipf, call: 10 * ms, every: 20 * ms}}},
-	{name: "steady-p48-c16-delay", concurrency: 16, brokers: 3, roundTrip: 40 * ms, tenants: []tenant{{partitions: 48, records: 1000, size: 500, keys: zipf, call: 100 * ms, every: 10 * ms}}},
+	{name: "steady-p12", keepsUp: true, tenants: []tenant{{partitions: 12, records: 500, size: 500, keys: zipf, call: 10 * ms, every: 20 * ms}}},
+	{name: "steady-p48-c16-delay", keepsUp: true, concurrency: 16, brokers: 3, roundTrip: 40 * ms, tenants: []tenant{{partitions: 48, records: 1000, size: 500, keys: zipf, call: 100 * ms, every: 10 * ms}}},
+	{name: "steady-fast-p6", keepsUp: true, roundTrip: 2 * ms, replication: 20 * ms, tenants: steady(2000, ms, 0)},
+	{name: "steady-fast-p6-slow-calls", keepsUp: true, roundTrip: 2 * ms, replication: 20 * ms, tenants: steady(2000, ms, ms/2)},
+	{name: "steady-fast-p6-c16", keepsUp: true, concurrency: 16, roundTrip: 2 * ms, replication: 20 * ms, tenants: steady(2000, ms, ms)},
+	{name: "steady-fast-p6-wait", keepsUp: true, isBatch: true, batchWait: 50 * ms, tenants: steady(2000, ms, 0)},
+	{name: "steady-sparse-p6", keepsUp: true, roundTrip: 2 * ms, replication: 20 * ms, tenants: steady(200, 47*ms, 0)},
 
 	// A healthy tenant beside others.
 	{name: "beside-backlog-p48", tenants: []tenant{{partitions: 47, records: 5640, size: 1500, keys: unique, call: 4 * ms}, healthy(47, 4*ms)}},
