@@ -25,7 +25,7 @@ type Run struct {
 func Begin() *Run {
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
-	return &Run{time.Now(), cpuTime(), m.Mallocs}
+	return &Run{time.Now(), CPUTime(), m.Mallocs}
 }
 
 // Usage is what the process has used since Begin.
@@ -36,7 +36,7 @@ type Usage struct {
 
 // Usage returns the resource usage so far.
 func (r *Run) Usage() Usage {
-	wall, cpu := time.Since(r.began), cpuTime()-r.cpu
+	wall, cpu := time.Since(r.began), CPUTime()-r.cpu
 	var m runtime.MemStats
 	runtime.ReadMemStats(&m)
 	return Usage{wall, cpu, m.Mallocs - r.mallocs}
@@ -64,7 +64,8 @@ func Percentiles(ds []time.Duration) map[string]any {
 	return map[string]any{"p50_us": at(.5), "p90_us": at(.9), "p99_us": at(.99), "max_us": at(1)}
 }
 
-func cpuTime() time.Duration {
+// CPUTime returns the CPU time that the process has used, or 0 if the system does not report it.
+func CPUTime() time.Duration {
 	var u syscall.Rusage
 	if syscall.Getrusage(syscall.RUSAGE_SELF, &u) != nil {
 		return 0

@@ -60,7 +60,7 @@ func (c *comparison) run(ctx context.Context, rows []row) (err error) {
 	}
 	for _, kind := range []cluster{threeNodes, sixNodes, single, singleTV0} {
 		if !kind.isReplicated() {
-			c.stopJVM() // what it has compiled suits Kafka Streams, which runs only on several nodes
+			c.stopJVM() // what it has compiled suits Kafka Streams, and not the producers that run next
 		}
 		if rows := kind.rows(rows); len(rows) > 0 && ctx.Err() == nil {
 			err = errors.Join(err, c.onOwnKafka(ctx, rows, kind))

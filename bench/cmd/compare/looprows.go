@@ -37,7 +37,7 @@ func latency() row {
 
 func keys(peers ...side) row {
 	job := worker.Job{Kind: worker.Copy, Concurrency: 256, Call: 20 * time.Millisecond, RampUp: 300 * time.Millisecond}
-	return newLoopRow("keys", "Concurrency(256), 20 ms handler", job, peers...)
+	return newLoopRow("keys", "Concurrency(256), 20 ms handler", job, peers...).whole()
 }
 
 func tenants() row {
@@ -51,6 +51,23 @@ func claims(members, transactions int) row {
 	r := newRow(fmt.Sprintf("claims/%d", members), "share group with a claim log, "+count(members, "member"),
 		worker.Job{Kind: worker.Share, IDs: members, Records: 500, Transactions: transactions}, noClaims)
 	r.partitions = 1
+	return r
+}
+
+// lessGC compares the CPU time of a backlog at two settings of the garbage collector.
+func lessGC() row {
+	r := loop(10_000)
+	r.name, r.title = "gogc", r.title+", GOGC=400"
+	r.sides[0].gogc = 400
+	r.sides = append(r.sides, side{name: "ktxn, GOGC=100", program: ktxnWorker})
+	return r
+}
+
+// whole gives the row an input that takes little more than a turn, and has each turn finish it.
+func (r row) whole() row {
+	const kgoTransaction = 5120 // records, with Concurrency(256)
+	r.job.Whole = true
+	r.job.Backlog = 7 * kgoTransaction
 	return r
 }
 

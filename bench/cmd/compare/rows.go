@@ -24,7 +24,7 @@ type row struct {
 	background   bool // a plain producer writes to another topic meanwhile
 }
 
-// side is a client in a row. The fields from ids to commitEvery go into the row's job.
+// side is a client in a row. The fields from ids to untuned go into the row's job.
 type side struct {
 	name        string
 	program     program
@@ -37,7 +37,9 @@ type side struct {
 	stateless   bool
 	commits     worker.CommitMode
 	commitEvery time.Duration
+	untuned     bool // the job's BatchWait and FetchWait do not apply
 
+	gogc          int // 0 for Go's default
 	warmUpRecords int // that a JVM copies before its loop is measured
 }
 
@@ -84,6 +86,7 @@ func allRows() []row {
 			restore(), markers(),
 			heap(1_000_000), heap(10_000_000),
 		),
+		near.apply(steadyRows()...),
 		far.apply(
 			manyIDs(1, time.Second, kgoClients).headline(),
 			manyIDs(64, time.Second, kgoClients).headline(),
@@ -97,6 +100,10 @@ func allRows() []row {
 		),
 		sixFar.apply(wide(1, 3).headline(), wide(3, 3).headline(), wide(6, 3).headline()),
 		oneNode.apply(oneNodeRows()...),
+		oneNode.apply(steadyRows()...), // after the rows whose Java producers need the JVM to themselves
+		// The broker is busy for a while after so many partitions are deleted, so these
+		// are the last rows on their Kafka.
+		oneNode.apply(spread(1, brief), spread(100, brief), spread(1000, time.Second), spread(10_000, 3*time.Second)),
 		oneNodeTV0.apply(
 			manyIDs(64, time.Second, kgoClients, kgoTuned),
 			manyIDs(1, brief, kgoClients, kgoTuned),
@@ -121,7 +128,7 @@ func oneNodeRows() []row {
 		large("snappy", kgoClients),
 		large("zstd", kgoClients),
 		largeValues(),
-		loop(10).lasting(brief), loop(500).lasting(brief), loop(10_000).lasting(brief),
+		loop(10).lasting(brief), loop(500).lasting(brief), loop(10_000).lasting(brief), lessGC().lasting(brief),
 		keys(kgoClients), keys(kgoClients).failing(),
 		tenants(),
 		tableLatency(),
@@ -131,9 +138,6 @@ func oneNodeRows() []row {
 		idle("initialized", "just initialized", 0).slow(),
 		idle("used", "after a transaction", 1).slow(),
 		start(1, kgoClients), start(100, kgoClients), start(1000, kgoClients), start(10_000, kgoFewer).slow(),
-		// The broker is busy for a while after so many partitions are deleted, so these
-		// are the last rows on their Kafka.
-		spread(1, brief), spread(100, brief), spread(1000, time.Second), spread(10_000, 3*time.Second),
 	}
 }
 

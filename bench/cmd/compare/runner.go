@@ -20,6 +20,7 @@ const (
 	stepTimeout = 3 * time.Minute
 	// maxLoopWarmUp ends the warm-up of a JVM's loop on a machine that is too slow to finish it.
 	maxLoopWarmUp = time.Minute
+	defaultGOGC   = 100
 )
 
 // jvmWarmUp is how long a JVM runs a row before it is measured. Parallel Consumer's is new for each row.
@@ -107,6 +108,9 @@ func (r *runner) warmUp(ctx context.Context, t *trial, side int) error {
 	if s.warmUpRecords > 0 && (t.job.Kind == worker.Copy || t.job.Kind == worker.Count) {
 		return r.warmUpLoop(ctx, t, side)
 	}
+	if s.program == javaWorker && t.metric == result.CPU {
+		return r.warmUpSteady(ctx, t, side)
+	}
 	for began := time.Now(); ; {
 		_, err := r.runJob(ctx, t, side, "")
 		if err != nil || time.Since(began) > jvmWarmUp[s.program] {
@@ -162,7 +166,7 @@ func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string)
 		return worker.Sample{}, err
 	}
 	if job.Kind == worker.Transact {
-		return t.timeTransactions(ctx, p, job)
+		return t.timeTransactions(ctx, p, job, side)
 	}
 	if job.Kind == worker.Publish {
 		return t.writeOrders(ctx, p, job, side)
@@ -175,7 +179,7 @@ func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string)
 		return worker.Sample{}, err
 	}
 	if job.Kind == worker.Follow {
-		if sample, err = t.follow(ctx, job, side); err != nil {
+		if sample, err = t.follow(ctx, job, side, p); err != nil {
 			_, cause := p.do(ctx, job) // fails if the loop has ended
 			return worker.Sample{}, errors.Join(err, cause)
 		}
@@ -186,14 +190,14 @@ func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string)
 	if s.program == librdkafkaWorker {
 		sample.Allocs = 0 // Go does not count C allocations
 	}
-	t.records += sample.Records
+	t.records[side] += sample.Records
 	return sample, t.topic.AwaitMarkers(ctx)
 }
 
 func (r *runner) jobOf(t *trial, side int) worker.Job {
 	s, job := t.sides[side], t.job
 	job.Brokers, job.Topic, job.Payload = r.brokers, t.topic.Name, r.payloadFile()
-	job.Prefix = fmt.Sprintf("%s-%d", t.topic.Name, side)
+	job.Prefix = t.prefixOf(side)
 	job.IDs, job.Backoff, job.InFlight, job.PastGaps = cmp.Or(s.ids, job.IDs), s.backoff, s.inFlight, s.pastGaps
 	job.Raw, job.Stateless, job.CommitEvery = s.raw, s.stateless, s.commitEvery
 	if job.Kind == worker.Restore {
@@ -202,13 +206,17 @@ func (r *runner) jobOf(t *trial, side int) worker.Job {
 	if job.Kind == worker.Follow {
 		job.Input = t.inputs[side]
 	}
-	if job.CountsWhileFollowing() {
+	if job.CountsWhileFollowing() || job.Shared {
 		job.Group = job.Prefix
+	}
+	if s.untuned {
+		job.BatchWait, job.FetchWait = 0, 0
 	}
 	if changelog := t.changelogs[side]; changelog != nil {
 		job.Changelog = changelog.Name
+		job.Group = strings.TrimSuffix(changelog.Name, s.program.changelogSuffix())
 	}
-	if job.Kind == worker.Share && !s.noClaims {
+	if t.claimLogs != nil && !s.noClaims {
 		job.ClaimLog = t.claimLogs[side]
 	}
 	return job
@@ -221,7 +229,7 @@ func (r *runner) worker(t *trial, side int) (_ *process, err error) {
 		p = &r.jvm
 	}
 	if *p == nil {
-		*p, err = startProcess(r.commands[program], "GOGC=100")
+		*p, err = startProcess(r.commands[program], fmt.Sprint("GOGC=", cmp.Or(t.sides[side].gogc, defaultGOGC)))
 	}
 	return *p, err
 }

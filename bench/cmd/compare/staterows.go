@@ -42,8 +42,8 @@ func counts(name, title string, peers ...side) row {
 func slowCounts() row {
 	r := counts("concurrency", "a count per key, Concurrency(256), 20 ms handler", streamsThreads)
 	r.job.Concurrency, r.job.Call, r.job.RampUp = 256, 20*time.Millisecond, 300*time.Millisecond
-	r.job.Backlog, r.partitions = 200_000, 12
-	return r.lasting(2 * time.Second)
+	r.partitions = 12
+	return r.lasting(2 * time.Second).whole()
 }
 
 // tableLatency has one partition. More would make each commit slower, which hides the time that a member
@@ -79,7 +79,8 @@ func heap(keys int) row {
 }
 
 func (r row) needsState() bool {
-	return r.job.CountsWhileFollowing() || slices.Contains([]worker.Kind{worker.Count, worker.Restore, worker.Hold}, r.job.Kind)
+	isAsRecent := r.job.BatchWait > 0 || r.job.Shared // the worker has these under the same build tag
+	return isAsRecent || r.job.CountsWhileFollowing() || slices.Contains([]worker.Kind{worker.Count, worker.Restore, worker.Hold}, r.job.Kind)
 }
 
 // changelogSuffix follows the group in a changelog's name. Kafka Streams and goka insist on theirs.
@@ -135,10 +136,12 @@ func (s side) checkCounts(found topic.Counts, committed, reported int) error {
 
 // createChangelogs creates a changelog for each side that has a table.
 func (t *trial) createChangelogs(ctx context.Context) (err error) {
-	create := func() (*topic.Topic, error) { return topic.CreateChangelog(ctx, t.job.Brokers, t.partitions, "") }
 	for i, s := range t.sides {
 		if s.stateless {
 			continue
+		}
+		create := func() (*topic.Topic, error) {
+			return topic.CreateChangelog(ctx, t.job.Brokers, t.partitions, s.program.changelogSuffix())
 		}
 		if t.changelogs[i], err = t.createApartFromOutput(ctx, create); err != nil {
 			return err
@@ -147,7 +150,7 @@ func (t *trial) createChangelogs(ctx context.Context) (err error) {
 	return nil
 }
 
-// checkChangelogs fails unless each side with a table has counted its input. All sides get the same number of records.
+// checkChangelogs fails unless each side with a table has counted its input.
 func (t *trial) checkChangelogs(ctx context.Context) error {
 	for i, changelog := range t.changelogs {
 		if changelog == nil {
@@ -157,7 +160,7 @@ func (t *trial) checkChangelogs(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("read the changelog of %s: %w", t.sides[i].name, err)
 		}
-		if want := t.records / len(t.sides); found.Sum != want {
+		if want := t.records[i]; found.Sum != want {
 			return fmt.Errorf("the changelog of %s counts %d records, want %d", t.sides[i].name, found.Sum, want)
 		}
 	}

@@ -73,8 +73,9 @@ func startBackground(ctx context.Context, job worker.Job, topic string, partitio
 }
 
 // measureLatency writes to the input of a running loop. A record's latency is from the broker's
-// acknowledgement of the input until a read_committed consumer has the output.
-func measureLatency(ctx context.Context, job worker.Job, output *topic.Topic) (worker.Sample, error) {
+// acknowledgement of the input until a read_committed consumer has the output. atEdge is called
+// when the measured input begins, and when it ends.
+func measureLatency(ctx context.Context, job worker.Job, output *topic.Topic, atEdge func()) (worker.Sample, error) {
 	ctx, cancel := context.WithTimeout(ctx, job.RampUp+job.Duration+latencyTimeout)
 	defer cancel()
 	reader, err := output.Reader(ctx)
@@ -89,7 +90,12 @@ func measureLatency(ctx context.Context, job worker.Job, output *topic.Topic) (w
 	n := first + recordsIn(job.Duration) + margin
 	written, read := make([]time.Time, n), make([]time.Time, n)
 	both, ctx := errgroup.WithContext(ctx)
-	both.Go(func() error { return writeNumbered(ctx, job, written) })
+	beforeWrite := func(i int) {
+		if i == first || i == n-margin {
+			atEdge()
+		}
+	}
+	both.Go(func() error { return writeNumbered(ctx, job, written, beforeWrite) })
 	both.Go(func() error { return readNumbered(ctx, reader, read) })
 	if err := both.Wait(); err != nil {
 		return worker.Sample{}, err
@@ -109,8 +115,12 @@ func measureLatency(ctx context.Context, job worker.Job, output *topic.Topic) (w
 
 // writeNumbered writes a record for each element of acked, and stores there when it was acknowledged.
 // A value starts with its index. The records take job.Keys keys in turn, or each has its own if that is 0.
-func writeNumbered(ctx context.Context, job worker.Job, acked []time.Time) error {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(job.Brokers...), kgo.DefaultProduceTopic(job.Input))
+func writeNumbered(ctx context.Context, job worker.Job, acked []time.Time, beforeWrite func(i int)) error {
+	opts := []kgo.Opt{kgo.SeedBrokers(job.Brokers...), kgo.DefaultProduceTopic(job.Input)}
+	if job.NoLinger {
+		opts = append(opts, kgo.ProducerLinger(0))
+	}
+	cl, err := kgo.NewClient(opts...)
 	if err != nil {
 		return err
 	}
@@ -119,6 +129,7 @@ func writeNumbered(ctx context.Context, job worker.Job, acked []time.Time) error
 	keys := cmp.Or(job.Keys, len(acked))
 	var written kgo.FirstErrPromise
 	atRate(ctx, job.Rate, len(acked), func(i int) {
+		beforeWrite(i)
 		value, promise := slices.Clone(values[i%len(values)]), written.Promise()
 		binary.BigEndian.PutUint32(value, uint32(i))
 		cl.Produce(ctx, kgo.KeySliceRecord([]byte(strconv.Itoa(i%keys)), value), func(r *kgo.Record, err error) {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/bench/internal/result"
 	"github.com/ktxn/ktxn/bench/internal/topic"
 	"github.com/ktxn/ktxn/bench/internal/worker"
 	"github.com/ktxn/ktxn/netclient"
@@ -23,19 +24,20 @@ type trial struct {
 	topics     []*topic.Topic  // all that are deleted with the row
 	inputs     []string        // of each side, for Follow
 	changelogs []*topic.Topic  // of each side, for Follow; nil if the side has no table
-	claimLogs  []string        // of each side, for Share
+	claimLogs  []string        // of each side, for a share group
 	ledgers    []*topic.Ledger // of each side, for Publish
 	workers    []*process      // for each side; nil if none runs, and for Java
 	pairs      []int           // of each side so far, for Tenants
 	round      int             // counts from 0
 	jobs       int             // done so far
-	records    int             // that the workers say they have committed
+	records    []int           // that each side's worker says it has committed
 
 	stopBackground func() error // nil without background traffic
 }
 
 func newTrial(r row) *trial {
-	return &trial{row: r, workers: make([]*process, len(r.sides)), pairs: make([]int, len(r.sides)), changelogs: make([]*topic.Topic, len(r.sides))}
+	n := len(r.sides)
+	return &trial{row: r, workers: make([]*process, n), pairs: make([]int, n), records: make([]int, n), changelogs: make([]*topic.Topic, n)}
 }
 
 // setUp creates the topics of a trial and writes its input. The caller closes t, even after an error.
@@ -72,6 +74,9 @@ func (r *runner) setUp(ctx context.Context, t *trial, rounds int) (err error) {
 		}
 		if t.job.CountsWhileFollowing() {
 			return t.createChangelogs(limited)
+		}
+		if t.job.Shared {
+			return t.createShareGroups(limited)
 		}
 	case worker.Share:
 		return t.setUpShare(limited, rounds)
@@ -110,12 +115,8 @@ func (t *trial) setUpShare(ctx context.Context, rounds int) error {
 		return err
 	}
 	defer nc.Close()
-	for range t.sides {
-		claimLog, err := t.createClaimLog(ctx, nc)
-		if err != nil {
-			return err
-		}
-		t.claimLogs = append(t.claimLogs, claimLog.Name)
+	if err := t.createClaimLogs(ctx, nc); err != nil {
+		return err
 	}
 	input, err := t.createTopic(ctx)
 	if err != nil {
@@ -126,13 +127,24 @@ func (t *trial) setUpShare(ctx context.Context, rounds int) error {
 	return loadBatches(ctx, t.job, (rounds+1)*t.job.Transactions+3*t.job.IDs)
 }
 
-func (t *trial) createClaimLog(ctx context.Context, nc *netclient.Client) (*topic.Topic, error) {
-	return t.createApartFromOutput(ctx, func() (*topic.Topic, error) {
+func (t *trial) createClaimLogs(ctx context.Context, nc *netclient.Client) error {
+	create := func() (*topic.Topic, error) {
 		return topic.CreateWith(t.job.Brokers, 1, func(created *topic.Topic) error {
 			return shareconsumer.CreateClaimLog(ctx, nc, created.Name, nil)
 		})
-	})
+	}
+	for range t.sides {
+		claimLog, err := t.createApartFromOutput(ctx, create)
+		if err != nil {
+			return err
+		}
+		t.claimLogs = append(t.claimLogs, claimLog.Name)
+	}
+	return nil
 }
+
+// prefixOf returns the start of a side's transactional IDs and groups.
+func (t *trial) prefixOf(side int) string { return fmt.Sprintf("%s-%d", t.topic.Name, side) }
 
 // createApartFromOutput calls create until its topic has another leader than the output. A side whose topic
 // happened to share that broker would save two round trips in every transaction.
@@ -150,9 +162,12 @@ func (t *trial) createApartFromOutput(ctx context.Context, create func() (*topic
 }
 
 // follow measures the running loop of a side.
-func (t *trial) follow(ctx context.Context, job worker.Job, side int) (worker.Sample, error) {
+func (t *trial) follow(ctx context.Context, job worker.Job, side int, p *process) (worker.Sample, error) {
+	if t.metric == result.CPU {
+		return measureSteady(ctx, job, t, p)
+	}
 	if !job.Tenants {
-		return measureLatency(ctx, job, t.topic)
+		return measureLatency(ctx, job, t.topic, func() {})
 	}
 	t.pairs[side]++
 	return measureIsolation(ctx, job, t.topic, t.pairs[side]%2 == 0)
@@ -166,7 +181,11 @@ func (t *trial) check(ctx context.Context) error {
 	if t.job.Kind == worker.Publish {
 		return t.checkLedgers(ctx)
 	}
-	if err := t.topic.Check(ctx, t.records, t.job.Size); err != nil {
+	total := 0
+	for _, n := range t.records {
+		total += n
+	}
+	if err := t.topic.Check(ctx, total, t.job.Size); err != nil {
 		return fmt.Errorf("check the topic: %w", err)
 	}
 	return t.checkChangelogs(ctx)

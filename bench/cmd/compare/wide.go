@@ -32,7 +32,7 @@ func backToBack(ids, brokers int) row {
 
 // timeTransactions runs a turn of a wide row and returns its median transaction. Nodes differ in their
 // load and in the partitions that they lead, so all sides of a round get the same coordinator.
-func (t *trial) timeTransactions(ctx context.Context, p *process, job worker.Job) (_ worker.Sample, err error) {
+func (t *trial) timeTransactions(ctx context.Context, p *process, job worker.Job, side int) (_ worker.Sample, err error) {
 	node := int32(1 + t.round%t.setting.cluster.nodes())
 	if job.ID, err = t.topic.IDCoordinatedBy(ctx, node, job.Prefix); err != nil {
 		return worker.Sample{}, err
@@ -42,7 +42,7 @@ func (t *trial) timeTransactions(ctx context.Context, p *process, job worker.Job
 		if samples[i], err = p.do(ctx, job); err != nil {
 			return worker.Sample{}, err
 		}
-		t.records += samples[i].Records
+		t.records[side] += samples[i].Records
 		if err := t.topic.AwaitCommit(ctx, job.ID); err != nil {
 			return worker.Sample{}, err
 		}

@@ -14,13 +14,15 @@ func (r Row) units(s worker.Sample) float64 {
 	return float64(s.Units)
 }
 
-// cost returns the row's metric in a form where less is better: bytes, or seconds.
+// cost returns the row's metric in a form where less is better: bytes, seconds, or cores.
 func (r Row) cost(s worker.Sample) float64 {
 	switch r.Metric {
 	case Memory, Bytes:
 		return float64(s.Memory)
 	case Latency:
 		return s.P50.Seconds()
+	case CPU:
+		return s.CPU.Seconds() / s.Wall.Seconds()
 	}
 	return s.Wall.Seconds() / r.units(s)
 }

@@ -21,6 +21,8 @@ const (
 	Time       Metric = "time"        // of one unit
 	Memory     Metric = "memory"
 	Latency    Metric = "latency" // the median of the records
+	// CPU is the CPU time per second of a loop that keeps up with its input.
+	CPU Metric = "cpu"
 	// Bytes is Memory for amounts far below a kilobyte.
 	Bytes Metric = "bytes"
 	// Connections is the largest number of connections to one broker. It has no rounds and no ratio.

@@ -38,7 +38,7 @@ func TestTableHasTheMedianOfEachRoundsRatio(t *testing.T) {
 	// The ratio of the medians would be 1.
 	ours, theirs := side("ktxn", 1000, 2004, 4000), side("kgo", 500, 4008, 2000)
 	for metric, want := range map[result.Metric]string{
-		result.Rate:       "| a | kgo | **2.00** (0.50 to 2.00) | 2,000 / 2,000 a second |  |  | 499 / 500 |  | 2.00 / 2.00 | 3 |\n",
+		result.Rate:       "| a | kgo | **2.00** (0.50 to 2.00) | 2,000 / 2,000 a second |  |  | 499 / 500 |  | 2.00 / 2.00 | 3 |  |\n",
 		result.RecordRate: "**2.00** (0.50 to 2.00) | 2.00 / 2.00 M records/s |  |  | 0.50 / 0.50 |",
 		result.Time:       "**2.00** (0.50 to 2.00) | 0.50 / 0.50 ms |",
 		result.Memory:     "**0.50** (0.50 to 2.00) | 2.00 / 2.00 KB |",
@@ -58,6 +58,17 @@ func TestShortTableComparesLatenciesByTheirMedian(t *testing.T) {
 |---|---|---|---|
 | a | kgo | **3.00** (3.00 to 3.00) | p50 20.0 / 60.0 ms, p99 90.0 / 90.0 ms |
 `, result.ShortTable([]result.Row{r.WithoutEarlier()}))
+}
+
+func TestCPURowShowsLatencyAndRequestsBesideTheShareOfACore(t *testing.T) {
+	steady := func(name string, cpu, p50 time.Duration, requests int) result.Side {
+		return result.Side{Name: name, Samples: []worker.Sample{{Units: 1, Wall: 2 * time.Second, CPU: cpu, P50: p50, P99: 2 * p50, Requests: requests}}}
+	}
+	r := row("a", result.CPU, steady("ktxn", 200*time.Millisecond, 20*time.Millisecond, 600), steady("kgo", 50*time.Millisecond, 60*time.Millisecond, 80))
+	require.Equal(t, `| row | peer | ratio (range) | ktxn / peer | p50, ms | p99, ms | rounds | requests a second |
+|---|---|---|---|---|---|---|---|
+| a | kgo | **0.25** (0.25 to 0.25) | 10.0 / 2.50% of a core | 20.0 / 60.0 | 40.0 / 120 | 1 | 300 / 40.0 |
+`, result.PageTable([]result.Row{r}))
 }
 
 func TestConnectionsHaveATableOfTheirOwn(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"github.com/ktxn/ktxn/bench/internal/worker"
 )
 
-var columns = []string{"row", "peer", "ratio (range)", "ktxn / peer", "p50, ms", "p99, ms", "CPU, µs", "allocations", "memory, KB", "rounds"}
+var columns = []string{"row", "peer", "ratio (range)", "ktxn / peer", "p50, ms", "p99, ms", "CPU, µs", "allocations", "memory, KB", "rounds", "requests a second"}
 
 // Table returns a Markdown table with a line for each peer of each row that has ratios.
 func Table(rows []Row) string { return table(rows, len(columns)) }
@@ -100,7 +100,8 @@ func (r Row) cells(peer Side) []string {
 	memory := both(kilobytes)
 	p50 := both(func(s worker.Sample) float64 { return s.P50.Seconds() * 1e3 })
 	p99 := both(func(s worker.Sample) float64 { return s.P99.Seconds() * 1e3 })
-	var metric string
+	cpu := both(r.cpu)
+	var metric, requests string
 	switch r.Metric {
 	case Memory:
 		metric, memory = memory+" KB", ""
@@ -111,6 +112,9 @@ func (r Row) cells(peer Side) []string {
 	case Latency:
 		metric = "p50 " + p50 + " ms, p99 " + p99 + " ms"
 		p50, p99 = "", ""
+	case CPU:
+		metric, cpu = both(func(s worker.Sample) float64 { return r.cost(s) * 100 })+"% of a core", ""
+		requests = both(func(s worker.Sample) float64 { return float64(s.Requests) / s.Wall.Seconds() })
 	case RecordRate:
 		metric = both(func(s worker.Sample) float64 { return r.rate(s) / 1e6 }) + " M records/s"
 	default:
@@ -123,10 +127,11 @@ func (r Row) cells(peer Side) []string {
 		metric,
 		p50,
 		p99,
-		both(r.cpu),
+		cpu,
 		both(func(s worker.Sample) float64 { return float64(s.Allocs) / r.units(s) }),
 		memory,
 		strconv.Itoa(len(peer.Samples)),
+		requests,
 	}
 }
 

@@ -34,6 +34,8 @@ const (
 	// The caller measures the latency. If Keys is set, the loop also counts the records of each key,
 	// and each job restarts it.
 	Follow Kind = "follow"
+	// Report returns the CPU time of the process and the requests of its loop, both since their start.
+	Report Kind = "report"
 	// Share commits Transactions transactions that copy Input to Topic, in a share group of IDs
 	// members. Its unit is a record.
 	Share Kind = "share"
@@ -95,7 +97,10 @@ type Job struct {
 	Backlog int           `json:"backlog"` // the number of records in Input
 	RampUp  time.Duration `json:"ramp_up"` // the time after a job's first commit, Follow's first input or Publish's first call, that is not measured
 	// Keep suspends the loop between jobs. Otherwise each job starts a new group.
-	Keep  bool `json:"keep"`
+	Keep bool `json:"keep"`
+	// Whole lets a loop finish Input after its timed part, and spreads its CPU time and allocations over all records.
+	// Otherwise they would include records that it has only fetched ahead. The Java worker ignores this.
+	Whole bool `json:"whole"`
 	Rekey bool `json:"rekey"` // the output gets new keys, which spread it over all partitions
 
 	Concurrency int           `json:"concurrency"` // if not 0, this many records are processed concurrently
@@ -113,8 +118,12 @@ type Job struct {
 	Markers int `json:"markers"`
 
 	Rate        int           `json:"rate"`         // records per second that the caller of Follow writes
+	NoLinger    bool          `json:"no_linger"`    // the caller sends each record immediately, as many producers together would
 	Changelog   string        `json:"changelog"`    // of the counts of Follow; if empty, the loop has no table
 	CommitEvery time.Duration `json:"commit_every"` // if not 0, txnloop.CommitEvery for a Follow that counts
+	BatchWait   time.Duration `json:"batch_wait"`   // if not 0, txnloop.BatchWait
+	FetchWait   time.Duration `json:"fetch_wait"`   // if not 0, kgo.FetchMaxWait, with a kgo.FetchMinBytes of 256 KiB
+	Shared      bool          `json:"shared"`       // Follow joins the share group Group instead of a new consumer group
 
 	Transactions int    `json:"transactions"`
 	ClaimLog     string `json:"claim_log"` // if empty, a share group acknowledges after the commit
@@ -125,11 +134,12 @@ func (j Job) CountsWhileFollowing() bool { return j.Kind == Follow && j.Keys > 0
 
 // Sample is the result of a job. A metric that was not measured is 0.
 type Sample struct {
-	Units   int           `json:"units"`   // done in the timed part; see Kind
-	Records int           `json:"records"` // committed by the job, timed or not
-	Wall    time.Duration `json:"wall"`
-	CPU     time.Duration `json:"cpu"`
-	Allocs  uint64        `json:"allocs,omitempty"`
+	Units    int           `json:"units"`   // done in the timed part; see Kind
+	Records  int           `json:"records"` // committed by the job, timed or not
+	Wall     time.Duration `json:"wall"`
+	CPU      time.Duration `json:"cpu"`
+	Allocs   uint64        `json:"allocs,omitempty"`
+	Requests int           `json:"requests,omitempty"` // that a loop's clients have sent
 	// P50 and P99 are latencies: of a record for Follow, of a call for Publish, and otherwise from begin to commit.
 	P50 time.Duration `json:"p50,omitempty"`
 	P99 time.Duration `json:"p99,omitempty"`
@@ -139,6 +149,14 @@ type Sample struct {
 	// Troubled and Calm are for a job with Tenants: with the troubled tenants, and without.
 	Troubled TenantP99 `json:"troubled,omitzero"`
 	Calm     TenantP99 `json:"calm,omitzero"`
+}
+
+// scaledTo returns the sample with the share of a whole job's CPU time and allocations that its units have.
+func (s Sample) scaledTo(whole Sample, units int) Sample {
+	share := float64(s.Units) / float64(units)
+	s.CPU = time.Duration(share * float64(whole.CPU))
+	s.Allocs = uint64(share * float64(whole.Allocs))
+	return s
 }
 
 // TenantP99 is the latency of healthy tenants.

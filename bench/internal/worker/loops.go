@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"sync/atomic"
 	"time"
+
+	"github.com/ktxn/ktxn/bench/report"
 )
 
 // loopTimeout fails a job whose loop does not commit.
@@ -29,12 +31,15 @@ func (w *worker) copy(ctx context.Context, job Job) (Sample, error) {
 		}
 	}
 	t := &turn{job: job, done: make(chan struct{})}
-	_, err := measure(job, func() error { // for the profile: the meter has the times
+	whole, err := measure(job, func() error { // the meter has the timed part
 		if err := w.runLoop(ctx, job, t); err != nil {
 			return err
 		}
 		select {
 		case <-t.done:
+			if job.Whole {
+				return w.loop.awaitRecords(job.Backlog)
+			}
 			return nil
 		case <-w.loop.ended:
 			return w.loop.failure()
@@ -44,6 +49,9 @@ func (w *worker) copy(ctx context.Context, job Job) (Sample, error) {
 	})
 	if err != nil {
 		return Sample{}, err
+	}
+	if job.Whole {
+		t.sample = t.sample.scaledTo(whole, job.Backlog)
 	}
 	t.sample.Records = records + w.loop.unreported()
 	if !job.Keep {
@@ -70,6 +78,13 @@ func (w *worker) follow(ctx context.Context, job Job) error {
 	default:
 		return nil
 	}
+}
+
+func (w *worker) report() (Sample, error) {
+	if w.loop == nil {
+		return Sample{}, errors.New("no loop is running")
+	}
+	return Sample{CPU: report.CPUTime(), Requests: int(w.loop.meter.requests.Load())}, nil
 }
 
 // runLoop resumes the loop, or starts one in a new group.
@@ -120,6 +135,18 @@ func (w *worker) stopLoop() (records int, err error) {
 	l.meter.resume(nil)
 	<-l.ended
 	return l.unreported(), l.err
+}
+
+// awaitRecords waits until the loop has committed n records.
+func (l *loop) awaitRecords(n int) error {
+	for l.meter.total() < n {
+		select {
+		case <-l.ended:
+			return l.failure()
+		case <-time.After(10 * time.Millisecond):
+		}
+	}
+	return nil
 }
 
 func (l *loop) unreported() int {

@@ -70,6 +70,25 @@ func TestCopyMeasuresFromCommitToCommitAndReportsEveryRecord(t *testing.T) {
 	}
 }
 
+func TestWholeCopyFinishesItsInputAfterTheTimedPart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		samples, err := serveWith(t, new(copier), worker.Job{Kind: worker.Copy, Duration: time.Second, Whole: true, Backlog: 500})
+		require.NoError(t, err)
+		require.Equal(t, 100, samples[0].Units)
+		require.Equal(t, time.Second, samples[0].Wall)
+		require.GreaterOrEqual(t, samples[0].Records, 500)
+	})
+}
+
+func TestReportNeedsARunningLoop(t *testing.T) {
+	report := worker.Job{Kind: worker.Report}
+	_, err := serveWith(t, new(counter), report)
+	require.ErrorContains(t, err, "no loop")
+	samples, err := serveWith(t, new(counter), worker.Job{Kind: worker.Follow, Keys: 10}, report)
+	require.NoError(t, err)
+	require.Positive(t, samples[1].CPU)
+}
+
 func TestFailedLoopFailsTheJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		_, err := serveWith(t, &copier{err: io.ErrClosedPipe}, worker.Job{Kind: worker.Copy})

@@ -2,6 +2,7 @@ package worker
 
 import (
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/ktxn/ktxn/bench/report"
@@ -9,6 +10,8 @@ import (
 
 // Meter measures a loop from commit to commit, and suspends it between jobs.
 type Meter struct {
+	requests atomic.Int64
+
 	mu                  sync.Mutex
 	resumed             chan struct{} // nil unless the loop is suspended
 	admitted, committed int           // records, since the loop started
@@ -25,6 +28,9 @@ type turn struct {
 	isMeasured  bool
 	done        chan struct{}
 }
+
+// Requested must be called for each request that the loop's clients send.
+func (m *Meter) Requested() { m.requests.Add(1) }
 
 // Admit must be called before the loop processes records. It blocks while the loop is suspended, so
 // the call must come before anything of those records is produced.

@@ -126,14 +126,11 @@ func (w *callWindow) addCommit(beganIn windowPhase, latency time.Duration) windo
 // sample gives the timed calls their share of what the whole job has used. All callers must have returned.
 func (w *callWindow) sample(used Sample) Sample {
 	slices.Sort(w.latencies)
-	share := float64(w.timedCommits) / float64(w.commits)
 	return Sample{
 		Units:   w.timedCommits,
 		Records: 2 * w.commits,
 		Wall:    w.elapsed,
-		CPU:     time.Duration(share * float64(used.CPU)),
-		Allocs:  uint64(share * float64(used.Allocs)),
 		P50:     w.latencies[len(w.latencies)/2],
 		P99:     w.latencies[len(w.latencies)*99/100],
-	}
+	}.scaledTo(used, w.commits)
 }

@@ -120,6 +120,8 @@ func (w *worker) do(ctx context.Context, job Job) (_ Sample, err error) {
 		return w.hold(job)
 	case Follow:
 		return Sample{}, w.follow(ctx, job)
+	case Report:
+		return w.report()
 	case Share:
 		return w.share(ctx, job)
 	case Start:

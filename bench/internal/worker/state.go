@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"time"
 )
 
 // Counter is a Client that can count the records of each key.
@@ -59,12 +58,8 @@ func (w *worker) fill(ctx context.Context, job Job) (Sample, error) {
 	if err := w.runLoop(ctx, job, nil); err != nil {
 		return Sample{}, err
 	}
-	for w.loop.meter.total() < job.Backlog {
-		select {
-		case <-w.loop.ended:
-			return Sample{}, w.loop.failure()
-		case <-time.After(10 * time.Millisecond):
-		}
+	if err := w.loop.awaitRecords(job.Backlog); err != nil {
+		return Sample{}, err
 	}
 	records, err := w.stopLoop()
 	return Sample{Records: records}, err

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/bench/internal/handler"
+	"github.com/ktxn/ktxn/bench/internal/kgoopts"
 	"github.com/ktxn/ktxn/bench/internal/worker"
 )
 
@@ -20,7 +21,11 @@ const callsPerSlot = 20
 // Copy makes each poll of a GroupTransactSession a transaction.
 func (c *client) Copy(ctx context.Context, group string, m *worker.Meter) error {
 	job := &c.job
-	s, err := kgo.NewGroupTransactSession(append(slices.Clone(c.opts), kgo.TransactionalID(group),
+	opts := append(slices.Clone(c.opts), kgo.WithHooks(kgoopts.RequestHook{Meter: m}))
+	if job.Shared {
+		return copyShared(ctx, job, opts, m)
+	}
+	s, err := kgo.NewGroupTransactSession(append(opts, kgo.TransactionalID(group),
 		kgo.ConsumerGroup(group), kgo.ConsumeTopics(job.Input), kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)
 	if err != nil {
 		return err

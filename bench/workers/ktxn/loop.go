@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/bench/internal/handler"
+	"github.com/ktxn/ktxn/bench/internal/kgoopts"
 	"github.com/ktxn/ktxn/bench/internal/worker"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnloop"
@@ -17,9 +18,13 @@ type commitHook struct{ meter *worker.Meter }
 // OnLoopCommit implements txnloop.HookCommit.
 func (h commitHook) OnLoopCommit(c txnloop.Commit) { h.meter.Committed(c.Records) }
 
+func hooksFor(m *worker.Meter) kgo.Opt {
+	return netclient.WithHooks(commitHook{m}, kgoopts.RequestHook{Meter: m})
+}
+
 func (c *client) Copy(ctx context.Context, group string, m *worker.Meter) error {
 	job := &c.job
-	netOpts := []kgo.Opt{kgo.SeedBrokers(job.Brokers...), netclient.WithHooks(commitHook{m})}
+	netOpts := []kgo.Opt{kgo.SeedBrokers(job.Brokers...), hooksFor(m)}
 	if job.Failing > 0 || job.Tenants {
 		// Without a logger, the loop would print the injected failures.
 		netOpts = append(netOpts, kgo.WithLogger(kgo.BasicLogger(io.Discard, kgo.LogLevelError, nil)))
@@ -49,11 +54,25 @@ func (c *client) Copy(ctx context.Context, group string, m *worker.Meter) error 
 	if job.Records > 0 {
 		opts = append(opts, txnloop.MaxRecords(job.Records), txnloop.CommitEvery(0))
 	}
-	loop, err := txnloop.New(nc, txnloop.ConsumerGroup(group, []string{job.Input}), handle, opts...)
+	if job.BatchWait > 0 {
+		opts = append(opts, batchWait(job.BatchWait))
+	}
+	loop, err := txnloop.New(nc, sourceOf(job, group), handle, opts...)
 	if err != nil {
 		return err
 	}
 	return loop.Run(ctx)
+}
+
+func sourceOf(job *worker.Job, group string) txnloop.Source {
+	topics := []string{job.Input}
+	switch {
+	case job.Shared:
+		return shareSource(job)
+	case job.FetchWait > 0:
+		return txnloop.ConsumerGroup(group, topics, kgo.FetchMinBytes(256<<10), kgo.FetchMaxWait(job.FetchWait))
+	}
+	return txnloop.ConsumerGroup(group, topics)
 }
 
 func call(job *worker.Job, r *kgo.Record) error {

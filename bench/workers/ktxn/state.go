@@ -20,7 +20,7 @@ import (
 )
 
 func (c *client) Count(ctx context.Context, job worker.Job, m *worker.Meter) error {
-	nc, err := netclient.New(kgo.SeedBrokers(job.Brokers...), netclient.WithHooks(commitHook{m}))
+	nc, err := netclient.New(kgo.SeedBrokers(job.Brokers...), hooksFor(m))
 	if err != nil {
 		return err
 	}

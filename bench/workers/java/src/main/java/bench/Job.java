@@ -24,6 +24,7 @@ record Job(
     int concurrency,
     long call,
     boolean tenants,
+    int keys,
     int partitions,
     String group) {
 

@@ -1,5 +1,7 @@
 package bench;
 
+import org.apache.kafka.streams.KafkaStreams;
+
 /** Runs the jobs that copy or count a topic. Each copy or count job has a new group. */
 final class Loops implements Worker.Client {
   interface Starter {
@@ -17,6 +19,9 @@ final class Loops implements Worker.Client {
 
   @Override
   public Sample run(Job job) throws Exception {
+    if (job.kind().equals("report")) {
+      return new Sample(0, 0, 0, Sample.cpuTime(), 0, StreamsCopy.requestsOf((KafkaStreams) following));
+    }
     var meter = new Meter(job);
     String group = job.prefix() + "-" + ++groups;
     if (job.kind().equals("follow")) {

@@ -3,6 +3,7 @@ package bench;
 import java.nio.file.Path;
 import java.util.Map;
 import java.util.Properties;
+import java.util.Set;
 import java.util.function.Function;
 import org.apache.kafka.clients.producer.Producer;
 import org.apache.kafka.common.serialization.Serdes;
@@ -12,12 +13,27 @@ import org.apache.kafka.streams.errors.StreamsUncaughtExceptionHandler.StreamThr
 import org.apache.kafka.streams.kstream.Consumed;
 import org.apache.kafka.streams.processor.internals.DefaultKafkaClientSupplier;
 
-/** Copies a topic with Kafka Streams and exactly_once_v2. */
+/** Copies a topic with Kafka Streams and exactly_once_v2. If the job has keys, it also counts the records of each. */
 final class StreamsCopy {
   static AutoCloseable start(Job job, String group, Meter meter) {
     var topology = new StreamsBuilder();
-    topology.stream(job.input(), Consumed.with(Serdes.ByteArray(), Serdes.ByteArray())).to(job.topic());
-    return run(topology, config(job, group), meter, producerConfig -> new MeteredProducer(producerConfig, meter));
+    var input = topology.stream(job.input(), Consumed.with(Serdes.ByteArray(), Serdes.ByteArray()));
+    input.to(job.topic());
+    boolean counts = job.keys() > 0;
+    if (counts) {
+      StreamsCount.count(input);
+    }
+    var config = config(job, counts ? job.group() : group);
+    return run(topology, config, meter, producerConfig -> new MeteredProducer(producerConfig, meter));
+  }
+
+  /** Returns how many requests the application's consumers, producers and admin client have sent. */
+  static long requestsOf(KafkaStreams streams) {
+    var clients = Set.of("consumer-metrics", "producer-metrics", "admin-client-metrics");
+    return streams.metrics().values().stream()
+        .filter(m -> m.metricName().name().equals("request-total") && clients.contains(m.metricName().group()))
+        .mapToLong(m -> ((Number) m.metricValue()).longValue())
+        .sum();
   }
 
   static Properties config(Job job, String group) {

@@ -13,6 +13,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
 import org.apache.kafka.common.serialization.Serdes;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.kstream.Consumed;
+import org.apache.kafka.streams.kstream.KStream;
 import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.state.Stores;
 
@@ -50,8 +51,12 @@ final class StreamsCount {
     if (job.call() > 0) {
       input = input.peek((key, value) -> sleep(job.call()));
     }
-    input.groupByKey().count(Materialized.as(Stores.inMemoryKeyValueStore(STORE)));
+    count(input);
     return StreamsCopy.run(topology, config, meter, producerConfig -> count.new OffsetProducer(producerConfig));
+  }
+
+  static void count(KStream<byte[], byte[]> input) {
+    input.groupByKey().count(Materialized.as(Stores.inMemoryKeyValueStore(STORE)));
   }
 
   private static void sleep(long nanos) {
