@@ -115,31 +115,6 @@ func TestRoundTripsDoNotGrowWithBrokers(t *testing.T) {
 	}
 }
 
-func TestMarkersAreConfirmedLateUnlessATransactionWaits(t *testing.T) {
-	onBrokers(t, 3, func(k wideKit) {
-		p := k.process()
-		slowEnd := p.net.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Skip: 5, Action: faultnet.Delay, Delay: 20 * roundTrip})
-		k.transact(k.start(p, k.broadcast), 5)
-		lastSent := make(map[kmsg.Key]time.Time)
-		for _, r := range p.net.Log() {
-			lastSent[kmsg.Key(r.Key)] = r.At
-		}
-		require.Equal(k, 3*roundTrip, lastSent[kmsg.DescribeTransactions].Sub(lastSent[kmsg.EndTxn]), "EndTxn, and twice its duration")
-
-		// The first transaction's ID is needed again 7 round trips after its slow EndTxn, while its poll is due after 10.
-		for _, pause := range []time.Duration{25 * roundTrip, 5 * roundTrip} {
-			k.produce(1)
-			k.pass(pause)
-		}
-		polls := p.net.Requests(int16(kmsg.DescribeTransactions))
-		k.produce(1)
-		k.pass(roundTrip / 2)
-		require.Equal(k, polls+1, p.net.Requests(int16(kmsg.DescribeTransactions)))
-		require.Equal(k, 1, slowEnd.Hits())
-		k.requireBroadcast(p)
-	})
-}
-
 // slowProduce is a hook that makes Produce take time.
 type slowProduce struct{ k *kit }
 

@@ -280,16 +280,12 @@ func (s *Session) tryEnd(ctx context.Context, op string, t *transaction, commit 
 			return *r, nil
 		}
 	}
-	began := time.Now()
 	res, r, err := s.sendEnd(ctx, op, t, commit, participants)
-	took := time.Since(began)
 	switch {
 	case err != nil:
 		return reply{}, err
 	case r != nil:
 		return *r, nil
 	}
-	read := s.readEnd(ctx, t, res)
-	read.took = took
-	return read, nil
+	return s.readEnd(ctx, t, res), nil
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/statemachine"
@@ -90,7 +91,7 @@ func (s *Session) rejectedLocked(op string, t *transaction, c conclusion, f flag
 func (s *Session) finishAndUnlock(op string, t *transaction, c conclusion, f flags, r reply) error {
 	switch {
 	case c.applied:
-		s.adoptNextLocked(t, r)
+		s.adoptNextLocked(t, r.resp, r.node)
 	case c.next == proceed:
 		if r.found.owner == owner.Us && !s.kind.Resumed {
 			s.adoptLocked(r.found.now)
@@ -164,15 +165,14 @@ func (c conclusion) evidence(t *transaction, r reply) Evidence {
 
 // adoptNextLocked takes the identity of the next transaction from the response to an EndTxn.
 // s.mu is held.
-func (s *Session) adoptNextLocked(t *transaction, r reply) {
+func (s *Session) adoptNextLocked(t *transaction, resp *kmsg.EndTxnResponse, node int32) {
 	if s.kind.Resumed {
 		return // the next identity belongs to the writer
 	}
-	s.markers = s.tc.NewMarkers(r.node, s.id, t.began, s.markers)
-	s.markers.DelaySeeing(s.confirmationDelay(r.took))
+	s.markers = s.tc.NewMarkers(node, s.id, t.began, s.markers)
 	s.confirmation = confirmation{of: t.ident}
-	if r.resp.ProducerID >= 0 && r.resp.ProducerEpoch >= 0 {
-		s.adoptLocked(identity{ID: r.resp.ProducerID, Epoch: r.resp.ProducerEpoch})
+	if resp.ProducerID >= 0 && resp.ProducerEpoch >= 0 {
+		s.adoptLocked(identity{ID: resp.ProducerID, Epoch: resp.ProducerEpoch})
 	} else if t.tv2() {
 		s.mustInit = true // without the next identity the old one must not be used
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -160,7 +159,6 @@ type reply struct {
 	result endResult
 	resp   *kmsg.EndTxnResponse // set for resultDone and resultInDoubt
 	node   int32                // the node that sent resp
-	took   time.Duration        // how long the EndTxn took, with its retries
 	err    error                // the cause, for the other results
 	found  finding              // evidence gathered after an inconclusive response
 }

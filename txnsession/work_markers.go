@@ -28,6 +28,8 @@ import (
 //   - Polling per session, rather than per coordinator, multiplies the requests.
 //   - Repeating EndTxn until CONCURRENT_TRANSACTIONS stops is faster, but sends an old epoch, against
 //     invariant 4 of docs/design.md.
+//   - A loop could save two polls by confirming its markers later, since it uses its other ID first. But the
+//     confirmation takes two round trips, so one slow broker then delays every commit.
 //   - Waiting inside Commit would also delay a session's last commit, which no write follows.
 
 // watchMarkersLocked makes the next transaction's first work wait for the last one's markers. It is

@@ -74,7 +74,7 @@ func (p *markerPace) isOverdue(m *Markers) bool {
 // completion until some request arrives, so an estimate from later polls alone could only grow.
 func (p *markerPace) earliest(m *Markers) time.Time {
 	if m.misses == 0 {
-		return m.ended.Add(max(p.usual/2, m.firstPollAfter))
+		return m.ended.Add(p.usual / 2)
 	}
 	pause := min(m.missingFor/4, brokerBackoff)
 	if m.misses >= maxImmediatePolls {

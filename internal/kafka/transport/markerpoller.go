@@ -54,20 +54,13 @@ func (p *markerPoller) watch(m *Markers) {
 	}
 	m.deadline = time.Now().Add(markerWaitLimit)
 	p.list(m)
-	if p.running {
-		p.wakeFor(m)
-		return
-	}
-	p.running = p.c.spawn(p.run)
-	if !p.running {
-		m.finish()
-	}
-}
-
-// wakeFor interrupts a pause that would end too late for m, so that one slow transaction does not delay the others. The
-// poller's mu is held.
-func (p *markerPoller) wakeFor(m *Markers) {
-	if p.pace.latest(m).Before(p.next) {
+	switch {
+	case !p.running:
+		p.running = p.c.spawn(p.run)
+		if !p.running {
+			m.finish()
+		}
+	case p.pace.latest(m).Before(p.next): // one slow transaction must not delay the others
 		select {
 		case p.wake <- struct{}{}:
 		default:

@@ -28,17 +28,15 @@ type Markers struct {
 	isSeen     atomic.Bool   // a poll has shown that the transaction is complete
 
 	// The following fields are guarded by poller.mu.
-	done           chan struct{} // closed when the wait is over; nil until somebody waits
-	twin           *Markers      // SeeComplete's separate wait for the same markers, if any
-	listed         bool          // the markers were added to poller.listed
-	deadline       time.Time     // when polling stops; zero until the markers are watched
-	guess          time.Time     // when writes stop waiting for a poll; zero: never
-	needsProof     bool          // somebody may wait for the markers who must not guess
-	isTrusted      bool          // the markers are watched, but cause no more polls: see markerPace.trustGuess
-	seeAfter       time.Duration // the firstPollAfter for the twin
-	firstPollAfter time.Duration // how long after the EndTxn the first poll is sent at the earliest
-	misses         int           // number of polls that found the markers missing
-	missingFor     time.Duration // how long after the EndTxn the markers were last seen to be missing
+	done       chan struct{} // closed when the wait is over; nil until somebody waits
+	twin       *Markers      // SeeComplete's separate wait for the same markers, if any
+	listed     bool          // the markers were added to poller.listed
+	deadline   time.Time     // when polling stops; zero until the markers are watched
+	guess      time.Time     // when writes stop waiting for a poll; zero: never
+	needsProof bool          // somebody may wait for the markers who must not guess
+	isTrusted  bool          // the markers are watched, but cause no more polls: see markerPace.trustGuess
+	misses     int           // number of polls that found the markers missing
+	missingFor time.Duration // how long after the EndTxn the markers were last seen to be missing
 }
 
 // NewMarkers returns the markers of a transaction whose EndTxn response just arrived from
@@ -105,35 +103,16 @@ func (m *Markers) Confirm(ctx, other context.Context) error {
 // SeeComplete reports whether the coordinator, which it returns, has said that the transaction is complete. Unlike
 // the other waits, it takes no failed poll for a yes. It shares its polls with them, and prolongs none.
 func (m *Markers) SeeComplete(ctx context.Context) (node int32, isComplete bool) {
-	twin := m.newTwin()
+	twin := &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended}
 	defer twin.Drop()
-	m.AddToNextDescribe()
+	m.ifPending(func(p *markerPoller, m *Markers) {
+		m.twin = twin
+		p.list(m)
+	})
 	if !m.isSeen.Load() {
 		_ = twin.Confirm(ctx, ctx) // isSeen has the result
 	}
 	return m.poller.node, m.isSeen.Load() || twin.isSeen.Load()
-}
-
-func (m *Markers) newTwin() *Markers {
-	m.poller.mu.Lock()
-	defer m.poller.mu.Unlock()
-	m.twin = &Markers{poller: m.poller, id: m.id, slack: m.slack, ended: m.ended, firstPollAfter: m.seeAfter}
-	return m.twin
-}
-
-// DelaySeeing keeps SeeComplete from causing a poll until d has passed since the EndTxn. It replaces an earlier delay,
-// even while SeeComplete runs.
-func (m *Markers) DelaySeeing(d time.Duration) {
-	if m == nil {
-		return
-	}
-	m.poller.mu.Lock()
-	defer m.poller.mu.Unlock()
-	m.seeAfter = d
-	if m.twin.Pending() {
-		m.twin.firstPollAfter = d
-		m.poller.wakeFor(m.twin)
-	}
 }
 
 // AddToNextDescribe includes m in the next DescribeTransactions sent for other markers, if

@@ -70,16 +70,6 @@ func (b *batchWait) isOver(oldest uint64, limit time.Duration, clock *clock) boo
 	return hasNoCohort || clock.dueOrWake(b.cohorts[0].at.Add(limit))
 }
 
-// expectedEnd returns when a batch that is waiting will have size records, if they keep arriving at the rate that
-// they had until coveredUntil. It returns the end of the oldest record's wait if that is sooner.
-func (b *batchWait) expectedEnd(limit time.Duration, size int, coveredUntil time.Time) time.Time {
-	began := b.cohorts[0].at
-	elapsed := max(0, coveredUntil.Sub(began))
-	filledFraction := float64(size-b.missing) / float64(size)
-	timeToFill := float64(elapsed) / filledFraction
-	return began.Add(time.Duration(min(timeToFill, float64(limit))))
-}
-
 func (b *batchWait) setWaiting(isWaiting bool, missing int) {
 	b.isWaiting = isWaiting
 	b.missing = missing
