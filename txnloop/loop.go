@@ -23,7 +23,7 @@ import (
 //
 // The handler may get a record again even after it has returned nil, because the transaction can still
 // be aborted. Only what it writes with tx happens exactly once. Each call gets fresh copies of the
-// records, which it may change and keep.
+// records, which it may change and keep. Their Recycle method does nothing, even with kgo.WithPools.
 //
 // In a consumer group, the records of a partition arrive in order. With [Concurrency], only records
 // with the same key do. A probe is the one exception to that order: see [Tx.IsProbe].

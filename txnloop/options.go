@@ -107,6 +107,9 @@ func MaxRecords(n int) Opt { return opt(func(c *config) { c.maxRecords = n }) }
 // since the member fetched it. Use it if the handler prefers few large batches, as a bulk insert does. The
 // default is 0, which calls the handler with whatever has arrived. New rejects it with [Concurrency].
 //
+// In a consumer group, it also saves CPU time: while batches stay less than half full, the member fetches less
+// often. The first burst after a calm minute can therefore be fetched up to 30 ms later.
+//
 // No transaction is open during the wait, and it does not count toward [HandlerTimeout]. Retries do not
 // wait. The handler is called early when Run's context is canceled, a rebalance takes partitions from the
 // member, [MaxBufferedBytes] is reached, or a share group's lock is running out and cannot be renewed.

@@ -41,7 +41,8 @@
 // A loop that keeps up with its input begins a commit as soon as the previous one has ended. On average, a
 // record waits for its fetch, half of the commit in progress, its own commit, the marker and the
 // reader's fetch. A transaction that is written ahead does not hold back the last stable offset for the
-// previous one, because its records come later in every partition.
+// previous one, because its records come later in every partition. The member fetches less during a commit, but
+// not during its EndTxn, so that the next commit misses no record: see the scheduler's rule 16.
 //
 // # Writing ahead
 //

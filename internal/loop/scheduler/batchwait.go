@@ -67,8 +67,11 @@ func (b *batchWait) dropCohortsBefore(seq uint64) {
 // isOver reports whether the oldest fresh record, given by its seq, has waited for limit. If not, it arranges for a Tick.
 func (b *batchWait) isOver(oldest uint64, limit time.Duration, clock *clock) bool {
 	hasNoCohort := len(b.cohorts) == 0 || oldest < b.cohorts[0].first
-	return hasNoCohort || clock.dueOrWake(b.cohorts[0].at.Add(limit))
+	return hasNoCohort || clock.dueOrWake(b.endsAt(limit))
 }
+
+// endsAt returns when the oldest cohort has waited for limit. There is one while isWaiting.
+func (b *batchWait) endsAt(limit time.Duration) time.Time { return b.cohorts[0].at.Add(limit) }
 
 func (b *batchWait) setWaiting(isWaiting bool, missing int) {
 	b.isWaiting = isWaiting

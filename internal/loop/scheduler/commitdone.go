@@ -38,7 +38,7 @@ func (s *Scheduler[R]) operationDone(outcome Outcome, res *Result[R]) {
 // committed advances the partitions' offsets, removes the commit's records, and reports its dead letters.
 func (s *Scheduler[R]) committed(commit Commit[R]) {
 	s.destination.noteCommitted(commit, s.clock.now)
-	s.fetchPause.noteCommit(s.clock.now.Sub(s.destination.startedAt))
+	s.fetchPause.noteCommit(s.clock.now.Sub(s.destination.startedAt), s.destination.endTook(s.clock.now))
 	for _, o := range commit.Offsets {
 		if p := s.byID[o.Partition]; p != nil {
 			p.committed = o.Position

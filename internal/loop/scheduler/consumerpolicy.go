@@ -72,7 +72,7 @@ func (cp consumerPolicy[R]) placeFetched(e Fetched[R]) {
 			cp.take(p, b)
 		}
 	}
-	s.fetchPause.noteFetch(s.isCaughtUp(e), e.RoundTrip, s.fetch.startedAt, s.clock.now)
+	s.fetchPause.noteFetch(s.isCaughtUp(e), e.RoundTrip, s.clock.now)
 }
 
 // take moves a batch into the buffer.

@@ -21,7 +21,7 @@ type destination[R comparable] struct {
 	operation    operation // the operation in progress
 	startedAt    time.Time // when that operation began
 	commit       Commit[R] // with opCommit, the commit in progress
-	hasOffsets   bool      // only EndTxn is left of that commit: see [OffsetsAdded]
+	endBeganAt   time.Time // since when only EndTxn is left of that commit, or zero: see [OffsetsAdded]
 	isStalled    bool      // the operation has outlasted StallAfter
 	stallReports int       // how often that has been reported
 
@@ -37,18 +37,30 @@ type destination[R comparable] struct {
 func (d *destination[R]) begin(op operation, now time.Time) {
 	d.operation = op
 	d.startedAt = now
+	d.endBeganAt = time.Time{}
 }
 
 func (d *destination[R]) setCommit(c Commit[R]) { d.commit = c }
 
-func (d *destination[R]) noteOffsetsAdded() { d.hasOffsets = d.operation == opCommit }
+func (d *destination[R]) noteOffsetsAdded(now time.Time) {
+	if d.operation == opCommit {
+		d.endBeganAt = now
+	}
+}
+
+// endTook returns how long the EndTxn of the last commit has taken until now, or 0 if that is unknown.
+func (d *destination[R]) endTook(now time.Time) time.Duration {
+	if d.endBeganAt.IsZero() {
+		return 0
+	}
+	return now.Sub(d.endBeganAt)
+}
 
 // end forgets the operation in progress, and returns it.
 func (d *destination[R]) end() (operation, Commit[R]) {
 	op, commit := d.operation, d.commit
 	d.operation = opNone
 	d.commit = Commit[R]{}
-	d.hasOffsets = false
 	d.isStalled = false
 	d.stallReports = 0
 	return op, commit

@@ -105,7 +105,7 @@ type Fetched[R comparable] struct {
 	HeldBytes int64
 	// PartBytes is about the size of the records that its next response will have for a partition with a backlog.
 	PartBytes int64
-	// RoundTrip is how long a consumer group's quickest recent Fetch request took. It is 0 if that is unknown.
+	// RoundTrip is how long a consumer group's slowest broker needs for a Fetch if it has records. It is 0 if that is unknown.
 	RoundTrip time.Duration
 	// Ends has the offsets at which the logs of some partitions end.
 	Ends    []Offset

@@ -18,19 +18,23 @@ import (
 //  3. Those records wait for a whole further commit, which adds a third to the average latency.
 //
 // The member therefore stops pausing before it needs the records. It fetches freely once only EndTxn is left of the
-// commit. If it knows when a batch will be complete, or when the next transaction can be written ahead, a pause takes at
-// most half of the time that is left. A slow response then makes only the last few records late.
+// commit, and pauses only for as long as it can make up for during EndTxn. If it knows when a batch's wait ends, or when
+// the next transaction can be written ahead, a pause takes at most half of the time that is left. A slow response then
+// makes only the last few records late.
 //
 // A share group does not pause. Its records are locked from when the broker returns them, and its serial calls fetch
 // nothing during a commit in any case.
 type fetchPause struct {
-	fetchedAt    time.Time // when the last fetch returned
-	isCaughtUp   bool      // that fetch had records, and left no backlog
-	coveredUntil time.Time // the buffer has the records that had reached the brokers by this time
+	fetchedAt  time.Time     // when the last fetch returned
+	isCaughtUp bool          // that fetch had records, and left no backlog
+	roundTrip  time.Duration // its [Fetched.RoundTrip]
 
-	roundTrip  time.Duration // the last [Fetched.RoundTrip]
-	lastCall   time.Duration // how long the call took that has returned last
-	lastCommit time.Duration // how long the last successful commit took
+	callTime     time.Duration // the sum of the calls that have returned since the last commit
+	longestCall  time.Duration // among those
+	duringCommit time.Duration // the length of a pause during the next commit
+
+	sparseBatches int       // how many batches in a row were at most half full
+	burstAt       time.Time // when a fuller batch last came after minSparseBatches of them
 }
 
 const (
@@ -38,30 +42,69 @@ const (
 	maxFetchPause = 30 * time.Millisecond
 	// minFetchPause is the resolution of timers in an idle process.
 	minFetchPause = time.Millisecond
-	// callWeight is by how many times the duration of a call shortens a pause. A call that starts after the last pause must
-	// return during EndTxn, which is about a quarter of the commit. If it does not, its records miss the next commit.
-	callWeight = 4
+
+	// A batch that fills must start immediately, and a member that pauses would notice that late. So batches pause only
+	// after minSparseBatches, and not within burstMemory of a burst.
+	minSparseBatches = 3
+	burstMemory      = time.Minute
 )
 
-// noteFetch begins a pause if the member has caught up. startedAt is when the fetch began.
-func (fp *fetchPause) noteFetch(isCaughtUp bool, roundTrip time.Duration, startedAt, now time.Time) {
-	fp.coveredUntil = now
-	if startedAt.After(fp.fetchedAt) { // kgo may have had the response since the last fetch
-		fp.coveredUntil = fp.fetchedAt
-	}
+func (fp *fetchPause) noteFetch(isCaughtUp bool, roundTrip time.Duration, now time.Time) {
 	fp.fetchedAt = now
 	fp.roundTrip = roundTrip
 	fp.isCaughtUp = isCaughtUp
 }
 
-func (fp *fetchPause) noteCall(took time.Duration) { fp.lastCall = took }
+func (fp *fetchPause) noteCall(took time.Duration) {
+	fp.callTime += took
+	fp.longestCall = max(fp.longestCall, took)
+}
 
-func (fp *fetchPause) noteCommit(took time.Duration) { fp.lastCommit = took }
+// noteCommit chooses the pause for the next commit, from the durations of this one and of its EndTxn.
+func (fp *fetchPause) noteCommit(took, endTook time.Duration) {
+	fp.duringCommit = min(pauseDuring(took), fp.affordablePause(took, endTook))
+	fp.callTime = 0
+	fp.longestCall = 0
+}
+
+// affordablePause returns the longest pause for which the member can make up during EndTxn.
+//
+// It must fetch the records of the last two pauses, and handle them. A fetch may have to wait for the one in flight. The
+// calls get half of the time that remains, since their durations vary. They are assumed not to overlap, because their
+// records may have the same key.
+func (fp *fetchPause) affordablePause(commitTook, endTook time.Duration) time.Duration {
+	timeToHandle := (endTook - 2*fp.roundTrip - fp.longestCall) / 2
+	switch {
+	case timeToHandle <= 0:
+		return 0
+	case fp.callTime == 0:
+		return maxFetchPause
+	}
+	load := min(1, fp.callTime.Seconds()/commitTook.Seconds()) // the fraction of the time in which a call runs
+	return time.Duration(float64(timeToHandle) / (2 * load))
+}
+
+// noteBatch notes a call of fresh records, which could have had size of them.
+func (fp *fetchPause) noteBatch(records, size int, now time.Time) {
+	if records <= size/2 {
+		fp.sparseBatches++
+		return
+	}
+	if fp.sparseBatches >= minSparseBatches {
+		fp.burstAt = now
+	}
+	fp.sparseBatches = 0
+}
+
+// expectsSparseBatch reports whether the batch that is waiting will probably not fill.
+func (fp *fetchPause) expectsSparseBatch(now time.Time) bool {
+	return fp.sparseBatches >= minSparseBatches && now.Sub(fp.burstAt) >= burstMemory
+}
 
 // end returns when a pause of some length ends, or zero if there is none. neededAt is when the member must have the
 // latest records, or zero if that is unknown.
 func (fp *fetchPause) end(length time.Duration, neededAt time.Time) time.Time {
-	// A shorter pause would save few requests, and belongs to a commit whose EndTxn is too short to make up for it.
+	// A shorter pause would save few requests.
 	isWorthwhile := fp.roundTrip > 0 && length >= 2*(fp.roundTrip+minFetchPause)
 	if !isWorthwhile {
 		return time.Time{}
@@ -102,22 +145,21 @@ func (s *Scheduler[R]) pausesFetching() bool {
 
 // commitPauseEnd returns when the pause during a commit ends, or zero if there is none.
 func (s *Scheduler[R]) commitPauseEnd() time.Time {
-	if s.destination.operation != opCommit || s.destination.hasOffsets {
+	if s.destination.operation != opCommit || !s.destination.endBeganAt.IsZero() {
 		return time.Time{}
 	}
 	fp := &s.fetchPause
-	length := pauseDuring(fp.lastCommit) - callWeight*fp.lastCall
 	if s.writeAhead.isOpen {
-		return fp.end(length, time.Time{})
+		return fp.end(fp.duringCommit, time.Time{})
 	}
-	return fp.end(length, s.pending.commitAt) // from then on, the next transaction may be written ahead
+	return fp.end(fp.duringCommit, s.pending.commitAt) // from then on, the next transaction may be written ahead
 }
 
 // batchPauseEnd returns when the pause during BatchWait ends, or zero if there is none.
 func (s *Scheduler[R]) batchPauseEnd() time.Time {
-	if !s.batch.isWaiting {
+	isHalfFull := s.batch.missing < s.batchSize()/2
+	if !s.batch.isWaiting || isHalfFull || !s.fetchPause.expectsSparseBatch(s.clock.now) {
 		return time.Time{}
 	}
-	fp := &s.fetchPause
-	return fp.end(pauseDuring(s.cfg.BatchWait), s.batch.expectedEnd(s.cfg.BatchWait, s.batchSize(), fp.coveredUntil))
+	return s.fetchPause.end(pauseDuring(s.cfg.BatchWait), s.batch.endsAt(s.cfg.BatchWait))
 }

@@ -143,7 +143,7 @@ func (s *Scheduler[R]) apply(e Event) {
 	case Flushed:
 		s.writeAhead.setFlushed(s.destination.operation == opCommit && !s.destination.commit.Trial)
 	case OffsetsAdded:
-		s.destination.noteOffsetsAdded()
+		s.destination.noteOffsetsAdded(s.clock.now)
 	case Done[R]:
 		s.operationDone(e.Outcome, &e.Result)
 	case CheckLocks[R]:

@@ -111,9 +111,14 @@ func init() {
 		// When a member that has caught up pauses between fetches: fetchpause.go.
 		flowMutant("flow/fetches-for-each-record-during-a-commit", "TestScripts", fetchPause, "return !s.clock.dueOrWake(s.commitPauseEnd())", "return false"),
 		flowMutant("flow/fetches-for-each-record-of-a-waiting-batch", "TestScripts", fetchPause, "return !s.clock.dueOrWake(s.batchPauseEnd())", "return false"),
-		flowMutant("flow/pauses-until-the-commit-ends", "TestScripts", fetchPause, "|| s.destination.hasOffsets", ""),
+		flowMutant("flow/pauses-until-the-commit-ends", "TestScripts", fetchPause, "|| !s.destination.endBeganAt.IsZero()", ""),
 		flowMutant("flow/pauses-beside-a-backlog", "TestScripts", fetchPause, "p.lag() > 0", "false"),
-		flowMutant("flow/pauses-although-calls-are-slow", "TestScripts", fetchPause, "- callWeight*fp.lastCall", ""),
+		flowMutant("flow/pauses-although-endtxn-is-quick", "TestScripts", fetchPause, "- 2*fp.roundTrip", ""),
+		flowMutant("flow/pauses-although-a-call-is-slow", "TestScripts", fetchPause, "- fp.longestCall", ""),
+		flowMutant("flow/pauses-although-the-handler-is-busy", "TestScripts", fetchPause, "case fp.callTime == 0:", "case true:"),
+		flowMutant("flow/pauses-although-batches-fill", "TestScripts", fetchPause, "return fp.sparseBatches >= minSparseBatches &&", "return"),
+		flowMutant("flow/pauses-soon-after-a-burst", "TestScripts", fetchPause, "fp.burstAt = now", ""),
+		flowMutant("flow/pauses-although-the-batch-is-filling", "TestScripts", fetchPause, "isHalfFull := s", "isHalfFull := false && s"),
 		flowMutant("flow/pauses-for-less-than-two-round-trips", "TestScripts", fetchPause, "&& length >= 2*(fp.roundTrip+minFetchPause)", ""),
 		flowMutant("flow/pauses-until-the-records-are-needed", "TestScripts", fetchPause, "timeLeft/2", "timeLeft"),
 

@@ -34,7 +34,7 @@ type membership struct {
 	abandon context.CancelFunc
 
 	fetchWatch fetchWatch  // has a lock of its own
-	roundTrip  roundTrip   // has a lock of its own
+	roundTrips roundTrips  // has a lock of its own
 	sizer      *fetchSizer // has a lock of its own
 
 	owned ownership
@@ -116,15 +116,14 @@ func (h hooks) OnBrokerE2E(broker kgo.BrokerMetadata, key int16, e2e kgo.BrokerE
 	h.ms.fetchWatch.noteResponse(broker.NodeID, kmsg.Key(key), e2e)
 	if key == int16(kmsg.Fetch) {
 		h.ms.sizer.noteResponse(broker.NodeID, int64(e2e.BytesRead))
-	}
-	if key == int16(kmsg.Fetch) && e2e.Err() == nil { // a request can fail in no time
-		h.ms.roundTrip.note(e2e.DurationE2E())
+		h.ms.roundTrips.noteResponse(broker.NodeID, e2e.DurationE2E())
 	}
 }
 
-// OnFetchBatchRead notices how much memory a batch decodes to.
-func (h hooks) OnFetchBatchRead(_ kgo.BrokerMetadata, _ string, _ int32, batch kgo.FetchBatchMetrics) {
+// OnFetchBatchRead notices how much memory a batch decodes to, and which broker has records.
+func (h hooks) OnFetchBatchRead(broker kgo.BrokerMetadata, _ string, _ int32, batch kgo.FetchBatchMetrics) {
 	h.ms.sizer.noteBatch(batch)
+	h.ms.roundTrips.noteRecords(broker.NodeID)
 }
 
 // OnGroupManageError reports an error even while the member does not poll.

@@ -56,7 +56,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	result.HeldBytes = buffered * ms.recordSize
 	result.PartBytes = ms.sizer.expectedPart()
 	result.More = buffered > 0
-	result.RoundTrip = ms.roundTrip.estimate()
+	result.RoundTrip = ms.roundTrips.slowest()
 	result.Turnover = ms.countTowardTurnover(int64(fetches.NumRecords()), buffered, result.PartBytes)
 	return result, ms.handlePollFailures(pollCtx, failures)
 }
