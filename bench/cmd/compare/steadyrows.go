@@ -62,8 +62,9 @@ func (t *trial) createShareGroups(ctx context.Context) error {
 		return err
 	}
 	defer nc.Close()
+	settings := map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
 	for side := range t.sides {
-		if err := shareconsumer.SetGroupConfig(ctx, nc, t.prefixOf(side), map[string]string{"share.auto.offset.reset": "earliest"}); err != nil {
+		if err := shareconsumer.SetGroupConfig(ctx, nc, t.prefixOf(side), settings); err != nil {
 			return err
 		}
 	}
