@@ -34,7 +34,8 @@ func (r *roundTrips) noteResponse(node int32, took time.Duration) {
 	r.byNode[node] = b
 }
 
-// noteRecords lowers a broker's estimate to the duration of its latest Fetch, or raises it by at most an eighth.
+// noteRecords lowers a broker's estimate to the duration of its latest Fetch, or raises it by at most a sixty-fourth. While
+// the member fetches without a pause, nearly every request waits for records, so the estimate must rise slowly.
 func (r *roundTrips) noteRecords(node int32) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -44,7 +45,7 @@ func (r *roundTrips) noteRecords(node int32) {
 	}
 	shortest := b.latest
 	if b.shortest > 0 {
-		shortest = min(shortest, b.shortest+b.shortest/8)
+		shortest = min(shortest, b.shortest+b.shortest/64)
 	}
 	r.byNode[node] = roundTrip{shortest: shortest, deliveredAt: time.Now()}
 }

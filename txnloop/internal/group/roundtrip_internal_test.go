@@ -20,9 +20,9 @@ func TestRoundTripIsThatOfTheSlowestBrokerWithRecords(t *testing.T) {
 		r.noteResponse(0, 500*ms)
 		require.Zero(t, r.slowest(), "an idle broker has only held the request")
 
-		deliver(1, 8*ms)
-		deliver(1, 100*ms)
-		require.Equal(t, 9*ms, r.slowest(), "a wait for records raises it only slightly")
+		deliver(1, 64*ms)
+		deliver(1, 400*ms)
+		require.Equal(t, 65*ms, r.slowest(), "a wait for records raises it only slightly")
 		deliver(2, 40*ms)
 		deliver(1, 2*ms)
 		require.Equal(t, 40*ms, r.slowest())
