@@ -39,7 +39,7 @@ func steadyRows() []row {
 	return []row{
 		atRate(busiestRate), atRate(latencyRate), atRate(10),
 		// In the ramp-up, the turn's new member joins the group and restores its table: see tableLatency.
-		with("table", "a count per key", worker.Job{Keys: 1000, RampUp: 5 * time.Second}, streams),
+		with("table", "a count per key", worker.Job{Keys: 1000, RampUp: 5 * time.Second}, streams, stateless),
 		with("concurrency", "Concurrency(256), 20 ms handler", worker.Job{Concurrency: 256, Call: 20 * time.Millisecond}, kgoClients),
 		with("share", "share group with a claim log", worker.Job{Shared: true}, kgoShare),
 		with("batchwait", "BatchWait(50ms)", worker.Job{BatchWait: 50 * time.Millisecond}, untuned),
