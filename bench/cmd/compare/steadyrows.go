@@ -3,7 +3,7 @@ package main
 import (
 	"context"
 	"errors"
-	"fmt"
+	"strconv"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -30,7 +30,7 @@ var (
 // steadyRows measure what a loop costs that keeps up with its input.
 func steadyRows() []row {
 	atRate := func(rate int) row {
-		return newSteadyRow(fmt.Sprint(rate), count(rate, "record")+"/s", worker.Job{Rate: rate}, kgoClients, streams)
+		return newSteadyRow(strconv.Itoa(rate), count(rate, "record")+"/s", worker.Job{Rate: rate}, kgoClients, streams)
 	}
 	with := func(name, what string, job worker.Job, peers ...side) row {
 		job.Rate = latencyRate
