@@ -3,8 +3,6 @@ package shareconsumer
 import (
 	"context"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 // node is a broker that leads, or has led, partitions of this member, with the share
@@ -225,6 +223,7 @@ func (n *node) failUnsent() {
 			n.proto.failAcks(p, rejected, errSessionLost)
 		}
 		p.marked = nil
+		p.abandoned = nil
 		p.queued = nil
 		p.resend = nil
 		p.sendBy = time.Time{}
@@ -246,18 +245,12 @@ func (n *node) neededByTransaction() bool {
 // records would stay locked until the locks expire.
 func (n *node) releaseHeld() {
 	for acq := range n.session.acquisitions {
-		var held []*lockedRecord
 		for i := range acq.recs {
 			if r := &acq.recs[i]; r.isUnacked() {
-				held = append(held, r)
+				acq.partition.abandoned = append(acq.partition.abandoned, r)
+				n.proto.fates.returnedToGroup(r)
+				r.finish()
 			}
-		}
-		for _, a := range ackRanges(held) {
-			acq.partition.queued = append(acq.partition.queued, ackRange{first: a.first, last: a.last, status: kgo.AckRelease})
-		}
-		for _, r := range held {
-			n.proto.fates.returnedToGroup(r)
-			r.finish()
 		}
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
+
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -28,9 +30,10 @@ type sharePartition struct {
 	failures  int       // consecutive failed fetches
 	err       error     // error of the last fetch, or nil
 
-	marked []*lockedRecord // records whose marks have not been sent
-	queued []ackRange      // other unsent acknowledgements: gaps, corrupt batches, renewals, and releases by Close
-	sendBy time.Time       // when marks and gaps are sent even if there is no fetch to carry them; zero if there are none
+	marked    []*lockedRecord // records whose marks have not been sent
+	abandoned []*lockedRecord // records that Close releases; nobody waits for the result
+	queued    []ackRange      // other unsent acknowledgements: gaps, corrupt batches and renewals
+	sendBy    time.Time       // when marks and gaps are sent even if there is no fetch to carry them; zero if there are none
 
 	// halfLockAt is when half of the earliest lock of those marks and gaps has elapsed. sendBy is never
 	// later. It is meaningful only while sendBy is set.
@@ -73,7 +76,7 @@ func (p *sharePartition) loseLocks() {
 
 // pending reports whether there is anything to acknowledge now, and anything to renew.
 func (p *sharePartition) pending() (acks, renewals bool) {
-	acks = len(p.marked) > 0
+	acks = len(p.marked) > 0 || len(p.abandoned) > 0
 	include := func(ranges []ackRange) {
 		for _, a := range ranges {
 			if a.isRenewal() {
@@ -171,6 +174,10 @@ func (p *sharePartition) takeAcks(forRenewals bool) []ackRange {
 	}
 	p.marked = nil
 	p.sendBy = time.Time{}
+	for _, a := range ackRanges(p.abandoned) {
+		taken = append(taken, ackRange{first: a.first, last: a.last, status: kgo.AckRelease})
+	}
+	p.abandoned = nil
 	deferred, sendable := split(p.queued, func(a ackRange) bool { return a.isRenewal() && !forRenewals })
 	p.queued = deferred
 	taken = append(taken, sendable...)

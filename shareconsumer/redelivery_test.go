@@ -2,6 +2,7 @@ package shareconsumer_test
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -143,5 +144,32 @@ func TestRejectedAndDeliveredAgain(t *testing.T) {
 		for _, r := range results {
 			require.ErrorIs(k, r.Err, shareconsumer.ErrNotHeld)
 		}
+	})
+}
+
+// Close begins while a fetch delivers one of the member's expired records again. A request that released both
+// deliveries would list the offset twice, and the broker would reject the mark beside them too.
+func TestClosedWhenDeliveredAgain(t *testing.T) {
+	embedded(t, func(k *kit) {
+		k.write("marked", "in flight", "expired")
+		c := k.consumer(shareconsumer.MaxRecords(1), shareconsumer.MaxRecordsStrict())
+		first := k.poll(c, 3)
+		k.emb.Advance(time.Minute)
+		marked := k.poll(c, 1)[0]
+		held := k.inject(kmsg.ShareFetch, faultnet.Delay, 1, 0)
+		k.polling(k.Ctx(), c, 1)
+		require.NoError(k, held.WaitApplied(k.Ctx()))
+		marked.Ack(kgo.AckAccept)
+
+		sent := k.acksSent()
+		closed := make(chan error, 1)
+		go func() { closed <- c.Close(k.Ctx()) }()
+		synctest.Wait()
+		held.Release()
+		require.NoError(k, <-closed)
+		for _, r := range first[1:] {
+			require.EqualValues(k, kgo.AckRelease, sent()[r.Offset], "%s", r.Value)
+		}
+		require.Equal(k, map[string]int{"in flight": 1, "expired": 1}, values(k.poll(k.consumer(), 2)))
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"sort"
 	"time"
 
@@ -324,7 +325,7 @@ func (pr *protocol) addAcquired(f *flight, p *sharePartition, got *decodedPartit
 // A transaction that staged the earlier delivery must not commit it. An unsent mark of the
 // earlier delivery must not be sent either, because the broker would apply it to the new one.
 // If both deliveries were marked, the request would also list an offset twice, and the broker
-// would reject all of it.
+// would reject all of it. The same holds for a release that Close has queued.
 func (pr *protocol) dropRedelivered(p *sharePartition, recs []lockedRecord) {
 	isRedelivered := func(r *lockedRecord) bool {
 		offset := r.offset
@@ -332,6 +333,7 @@ func (pr *protocol) dropRedelivered(p *sharePartition, recs []lockedRecord) {
 		return i < len(recs) && recs[i].offset == offset
 	}
 	pr.txns.markRedelivered(p.key, isRedelivered)
+	p.abandoned = slices.DeleteFunc(p.abandoned, isRedelivered)
 	first, last := recs[0].offset, recs[len(recs)-1].offset
 	for old := range p.node.session.acquisitions {
 		if old.partition != p {
