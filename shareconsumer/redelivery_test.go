@@ -147,19 +147,19 @@ func TestRejectedAndDeliveredAgain(t *testing.T) {
 	})
 }
 
-// Close begins while a fetch delivers one of the member's expired records again. A request that released both
-// deliveries would list the offset twice, and the broker would reject the mark beside them too.
+// Close begins while a fetch delivers some of the member's expired records again. A request that released both
+// deliveries would list their offsets twice, and the broker would reject the mark beside them too.
 func TestClosedWhenDeliveredAgain(t *testing.T) {
 	embedded(t, func(k *kit) {
-		k.write("marked", "in flight", "expired")
-		c := k.consumer(shareconsumer.MaxRecords(1), shareconsumer.MaxRecordsStrict())
-		first := k.poll(c, 3)
+		k.write("marked", "marked", "in flight", "in flight", "expired", "expired")
+		c := k.consumer(shareconsumer.MaxRecords(2), shareconsumer.MaxRecordsStrict())
+		first := k.poll(c, 6)
 		k.emb.Advance(time.Minute)
-		marked := k.poll(c, 1)[0]
+		marked := k.poll(c, 2)
 		held := k.inject(kmsg.ShareFetch, faultnet.Delay, 1, 0)
-		k.polling(k.Ctx(), c, 1)
+		k.polling(k.Ctx(), c, 2)
 		require.NoError(k, held.WaitApplied(k.Ctx()))
-		marked.Ack(kgo.AckAccept)
+		c.MarkAcks(kgo.AckAccept, marked...)
 
 		sent := k.acksSent()
 		closed := make(chan error, 1)
@@ -167,9 +167,9 @@ func TestClosedWhenDeliveredAgain(t *testing.T) {
 		synctest.Wait()
 		held.Release()
 		require.NoError(k, <-closed)
-		for _, r := range first[1:] {
+		for _, r := range first[2:] {
 			require.EqualValues(k, kgo.AckRelease, sent()[r.Offset], "%s", r.Value)
 		}
-		require.Equal(k, map[string]int{"in flight": 1, "expired": 1}, values(k.poll(k.consumer(), 2)))
+		require.Equal(k, map[string]int{"in flight": 2, "expired": 2}, values(k.poll(k.consumer(), 4)))
 	})
 }
