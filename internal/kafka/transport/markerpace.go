@@ -29,7 +29,7 @@ const (
 // waiting for the last poll's response would cost more than an occasional backoff, so the write leaves
 // at the estimated time. Polls then only correct the estimate, and become rarer with more busy
 // sessions. Each poll wakes the process twice, and so costs more CPU time than the Produce. While the estimate holds,
-// most transactions therefore send only the first poll, which the broker needs: see earliest.
+// most transactions of a lone session therefore send only the first poll, which the broker needs: see earliest.
 //
 // A write never guesses if sessions must share connections, because its backoff would stall the others.
 // They must with a fixed number of lanes, or with more than MaxLanes busy sessions per coordinator.
@@ -95,9 +95,13 @@ func (p *markerPace) latest(m *Markers) time.Time {
 
 // trustGuess reports whether polling for m may stop although its markers are missing, because its write will not wait
 // for them. If so, it counts that.
+//
+// Only a lone session's first poll is so early that it misses quick and slow markers alike. Beside other sessions, that
+// poll comes later and finds the quick ones. If it stopped there, the estimate would learn only from those, and fall.
 func (p *markerPace) trustGuess(m *Markers) bool {
 	onlyGuessWaits := !m.guess.IsZero() && !m.needsProof && m.twin == nil
-	if !onlyGuessWaits || m.misses > 1 || p.trustedGuesses == 0 {
+	wasEarlyPoll := m.misses == 1 && m.others == 0
+	if !onlyGuessWaits || !wasEarlyPoll || p.trustedGuesses == 0 {
 		return false
 	}
 	p.trustedGuesses--
