@@ -34,7 +34,7 @@ func pollMarkers(others uint64) (late, polls float64) {
 			}
 			time.Sleep(time.Until(sentAt)) // the bubble's clock
 			sentAt = time.Now()
-			time.Sleep(roundTrip)
+			time.Sleep(roundTrip) // the bubble's clock
 			var missing []string
 			if sentAt.Sub(m.ended) < take {
 				missing = []string{m.id}
