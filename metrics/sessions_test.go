@@ -50,6 +50,32 @@ func TestEachUnreportedDropIsCounted(t *testing.T) {
 	})
 }
 
+// A request's Commit reports its own records, but not those of an earlier request.
+func TestDropBesideAFailedTransactionIsCountedOnlyIfItIsLate(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pool := k.pool(k.nc, 1)
+		var tryEarlier func()
+		for range 2 {
+			err := pool.Do(k.Context(), func(ctx context.Context, s *txnsession.Session) error {
+				p, err := producer.For(s)
+				require.NoError(k, err)
+				require.Error(k, p.ProduceSync(ctx, new(kgo.Record)).FirstErr(), "a record without a topic fails the transaction")
+				require.NoError(k, p.Close(ctx))
+				try := func() { p.TryProduce(ctx, &kgo.Record{Topic: "out"}, nil) }
+				try()
+				k.requireValues(values{"dropped_records producer_closed": 0})
+				if tryEarlier != nil {
+					tryEarlier()
+				}
+				tryEarlier = try
+				return nil
+			})
+			require.True(k, txnsession.IsNotCommitted(err))
+		}
+		k.requireValues(values{"dropped_records producer_closed": 1})
+	})
+}
+
 func TestTransactionsAreCountedByOutcome(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		s := k.session(k.nc, "a")

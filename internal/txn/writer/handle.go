@@ -36,14 +36,16 @@ func (h Handle) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.ProduceR
 
 var errRequestEnded error = &rewordedError{"the producer and the context are from a Pool.Do that has failed", txnsession.ErrState}
 
+// isLate reports whether the call's producer and context are from a Pool.Do that has failed.
+func (c *produceCall) isLate() bool { return c.request != nil && c.request.IsLate(c.ctx) }
+
 // joinUnlessLate is join, but rejects a late record of a failed request, because the open transaction is then another
 // request's. The transaction is nil after an error.
 //
 // The check follows the join. In the other order, the session could be lent again between the two.
 func (w *Writer) joinUnlessLate(call *produceCall) (*transaction, error) {
 	tx, err := w.join(call.ctx)
-	isLate := call.request != nil && call.request.IsLate(call.ctx)
-	if !isLate {
+	if !call.isLate() {
 		return tx, err
 	}
 	if tx != nil {
