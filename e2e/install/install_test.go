@@ -62,8 +62,8 @@ func TestReadmeCommandsAreEnoughToBuildFromAClone(t *testing.T) {
 func TestInstallLineIsEnoughToBuild(t *testing.T) {
 	testkit.Recompiles(t)
 	t.Chdir(root)
-	line := regexp.MustCompile(`(?m)^go (get \S+)$`).FindSubmatch(read(t, "docs/getting-started.md"))
-	require.NotNil(t, line, "Getting started has no install line")
+	line := regexp.MustCompile(`(?m)^go (get \S+)$`).FindSubmatch(read(t, "docs/compatibility.md"))
+	require.NotNil(t, line, "Compatibility has no install line")
 
 	// Dependencies come from the download cache, so the test needs no network.
 	useFreshModuleCache(t, "file://"+publish(t), downloadCache(t))

@@ -162,9 +162,19 @@ func TestLinksLeadSomewhere(t *testing.T) {
 	}
 }
 
+var guideRow = regexp.MustCompile(`(?m)^\| \[[^]]+\]\((docs/[^)]+)\) \|`)
+
+// hour returns the guides that the README tells a new user to read.
+func hour(readme string) (guides []string) {
+	for _, row := range guideRow.FindAllStringSubmatch(readme, -1) {
+		guides = append(guides, row[1])
+	}
+	return guides
+}
+
 func TestEveryPageIsInAnIndex(t *testing.T) {
 	indexes := map[string]string{
-		"docs":           "README.md",
+		"docs":           "docs/README.md",
 		"docs/recipes":   "docs/recipes.md",
 		"docs/reference": "docs/reference/README.md",
 		"docs/internals": "docs/internals/README.md",
@@ -175,7 +185,9 @@ func TestEveryPageIsInAnIndex(t *testing.T) {
 		if !ok || name == index {
 			continue
 		}
-		if target := strings.TrimPrefix(name, filepath.Dir(index)+"/"); !strings.Contains(all[index], "("+target+")") {
+		isInTheHour := slices.Contains(hour(all["README.md"]), name)
+		target := strings.TrimPrefix(name, filepath.Dir(index)+"/")
+		if !isInTheHour && !strings.Contains(all[index], "("+target+")") {
 			t.Errorf("%s does not link to %s", index, name)
 		}
 	}
