@@ -51,7 +51,7 @@ func (p *Pool) Do(ctx context.Context, fn func(context.Context, *Session) error)
 		return err
 	}
 	defer p.release(s, false)
-	ctx, request := s.beginRequest(ctx)
+	ctx, request := s.lendToDo(ctx)
 	hasFailed := true // also if fn panics
 	defer func() { request.hasFailed.Store(hasFailed) }()
 	err = s.runRequest(ctx, fn)

@@ -20,40 +20,48 @@ import (
 // The session's own calls, such as SendOffsets, have no handle. They return their error to the caller, so they can
 // reject a failed request's context without losing anything in silence.
 
-// poolRequest is one call of Do.
+// poolRequest is one call of Do. A call of Acquire is no request, because it returns no context that could carry one.
 type poolRequest struct {
 	session   *Session
-	parent    *poolRequest // the session's request in the context that was passed to Do, or nil
+	parent    *poolRequest // the earlier request of this session whose context was passed to Do, or nil
 	hasFailed atomic.Bool  // Do has returned an error, or has panicked
 }
 
-// IsLate reports whether r has failed, and ctx comes from r. It takes no lock.
+// IsLate reports whether r's producer handle must reject a record that comes with ctx. That is so if r has failed, and
+// ctx comes from r. It takes no lock.
 //
-// A caller that passes r's context to Acquire continues r. It gets no other context, and may have kept the session's
-// producer.
+// There is one exception. A caller that passes r's context to Acquire gets no new context, and may have kept r's handle.
+// Its records look exactly like late ones, so the handle accepts them until that caller releases the session.
 func (r *poolRequest) IsLate(ctx context.Context) bool {
 	if !r.hasFailed.Load() || r.session.requestOf(ctx) != r {
 		return false
 	}
-	loans := r.session.requests
-	isContinued := loans.given.Load().descendsFrom(r) && loans.latest.Load() == nil
-	return !isContinued
+	current := r.session.borrower
+	isContinuedByAcquire := current.continues(r) && current.isAcquire()
+	return !isContinuedByAcquire
 }
 
-// descendsFrom reports whether r is ancestor, or has a context that is derived from ancestor's. r may be nil.
-func (r *poolRequest) descendsFrom(ancestor *poolRequest) bool {
-	for ; r != nil; r = r.parent {
-		if r == ancestor {
+// borrower describes the call of Do or Acquire to which the pool has lent a session.
+type borrower struct {
+	// request is the borrower itself if that is a Do, and nil if it is an Acquire. It stays set after the session is
+	// released, so that a late call of producer.For gets the handle of the Do that has ended.
+	request atomic.Pointer[poolRequest]
+	// continued is the earlier request whose context was passed to the borrower, as in a retry. It is nil if that
+	// context comes from no request of the session, and after the session is released.
+	continued atomic.Pointer[poolRequest]
+}
+
+// isAcquire reports whether the session was last lent by Acquire, and not by Do.
+func (b *borrower) isAcquire() bool { return b.request.Load() == nil }
+
+// continues reports whether the borrower was called with the context of r, or with one that is derived from it.
+func (b *borrower) continues(r *poolRequest) bool {
+	for earlier := b.continued.Load(); earlier != nil; earlier = earlier.parent {
+		if earlier == r {
 			return true
 		}
 	}
 	return false
-}
-
-// requests tracks the calls of Do that use a session.
-type requests struct {
-	latest atomic.Pointer[poolRequest] // the request that has borrowed the session last; nil if Acquire has
-	given  atomic.Pointer[poolRequest] // the request in the context that was passed to the current Do or Acquire, or nil
 }
 
 // requestKey is the context key for a request. It names the session, so that nested calls of Do each keep their own.
@@ -70,12 +78,12 @@ func (s *Session) failedDoErrorLocked(op string) *Error {
 
 // useForPool makes a new session a pool's.
 func (s *Session) useForPool() {
-	s.requests = new(requests)
+	s.borrower = new(borrower)
 	s.aborts = nil // an abort says nothing about a poll, since it may be that of an unrelated request
 }
 
 // isPooled reports whether s is a pool's. That never changes.
-func (s *Session) isPooled() bool { return s.requests != nil }
+func (s *Session) isPooled() bool { return s.borrower != nil }
 
 // requestOf returns the innermost Do of s that ctx comes from, or nil.
 func (s *Session) requestOf(ctx context.Context) *poolRequest {
@@ -86,29 +94,29 @@ func (s *Session) requestOf(ctx context.Context) *poolRequest {
 	return r
 }
 
-// beginRequest records that Do(ctx) has borrowed s. It returns the context for Do's function, and its request.
-func (s *Session) beginRequest(ctx context.Context) (context.Context, *poolRequest) {
+// lendToDo records that Do(ctx) has borrowed s. It returns the context for Do's function, and its request.
+func (s *Session) lendToDo(ctx context.Context) (context.Context, *poolRequest) {
 	r := &poolRequest{session: s, parent: s.requestOf(ctx)}
-	s.requests.latest.Store(r)
-	s.requests.given.Store(r.parent)
+	s.borrower.request.Store(r)
+	s.borrower.continued.Store(r.parent)
 	return context.WithValue(ctx, requestKey{s}, r), r
 }
 
-// beginLoan records that Acquire(ctx) has borrowed s.
-func (s *Session) beginLoan(ctx context.Context) {
-	s.requests.latest.Store(nil)
-	s.requests.given.Store(s.requestOf(ctx))
+// lendToAcquire records that Acquire(ctx) has borrowed s.
+func (s *Session) lendToAcquire(ctx context.Context) {
+	s.borrower.request.Store(nil)
+	s.borrower.continued.Store(s.requestOf(ctx))
 }
 
 // endLoan makes s reject the contexts of all failed requests again. The pool calls it when s is released.
-func (s *Session) endLoan() { s.requests.given.Store(nil) }
+func (s *Session) endLoan() { s.borrower.continued.Store(nil) }
 
-// isFromFailedDo reports whether ctx comes from a Do of s that has failed, and was not passed to the current Do
-// or Acquire.
+// isFromFailedDo reports whether the session's own calls must reject ctx. That is so if ctx comes from a Do of s that
+// has failed, unless the current borrower continues that Do.
 func (s *Session) isFromFailedDo(ctx context.Context) bool {
 	r := s.requestOf(ctx)
 	if r == nil || !r.hasFailed.Load() {
 		return false
 	}
-	return !s.requests.given.Load().descendsFrom(r)
+	return !s.borrower.continues(r)
 }

@@ -83,7 +83,7 @@ func (s *Session) claimThrough(ctx context.Context, t *transaction, w *work, mem
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	w.forget(t)
+	w.onAdded(t)
 	return nil
 }
 

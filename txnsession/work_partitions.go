@@ -192,7 +192,7 @@ func (a *adding) send(batch map[partition][]chan error) map[partition]error {
 			rejected, why = rejectedPartitions(res)
 			return why
 		},
-		interrupted: func(ctx context.Context, _ transport.Result) bool { return ctx.Err() != nil }, // the transaction is over
+		isInterrupted: func(ctx context.Context, _ transport.Result) bool { return ctx.Err() != nil }, // the transaction is over
 	})
 	errs := make(map[partition]error, len(batch))
 	for p := range batch {
