@@ -28,10 +28,12 @@ type Client struct {
 // 127.0.0.1:9092.
 //
 // Seeds may be written as in bootstrap.servers: "a:9092,b:9092", or
-// "PLAINTEXT://a:9092". Only options configure security, so New rejects SSL://
-// and SASL_SSL:// without TLS, and SASL_PLAINTEXT:// and SASL_SSL:// without
-// kgo.SASL. With a kgo.Dialer and a seed that needs TLS, a dial fails unless the
-// connection has the ConnectionState method of a *tls.Conn.
+// "PLAINTEXT://a:9092", each with its port. (Your own kgo clients need plain
+// addresses.) Only options configure security, and New never falls back to
+// plaintext. So it rejects SSL:// and SASL_SSL:// without TLS, and
+// SASL_PLAINTEXT:// and SASL_SSL:// without kgo.SASL. With a kgo.Dialer and a
+// seed that needs TLS, a dial fails unless the connection has the
+// ConnectionState method of a *tls.Conn.
 //
 // kgo.RequestRetries and kgo.RetryTimeout do not limit sessions and producers:
 // only the caller's context limits each call. They apply to your own requests

@@ -46,7 +46,7 @@
 //   - Version bounds that rule out Produce requests.
 //
 // Topics must exist, unless the netclient has kgo.AllowAutoTopicCreation and
-// the brokers allow it.
+// the brokers have auto.create.topics.enable.
 //
 // # Promises
 //

@@ -21,7 +21,10 @@ const (
 // ErrRejected matches the error of a call whose own records can never be accepted as they are, so
 // that a retry cannot help. That is so if a record is nil, has no topic or an illegal name for
 // one, is too large, or is invalid for its topic, as without a key in a compacted topic. Such an
-// error is also [txnsession.IsNotCommitted].
+// error is also [txnsession.IsNotCommitted]. An HTTP service responds to it with a 4xx status.
+//
+// A timestamp that a broker rejects matches too, even if the publisher has set it. So check the
+// host's clock if all calls are rejected.
 //
 // A missing topic, partition or ACL does not match, because an operator can add it.
 var ErrRejected = errors.New("the records can never be accepted as they are")

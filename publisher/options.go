@@ -24,9 +24,12 @@ func (o opt) apply(c *config) { o(c) }
 // a reserve for repeated calls, and for the transactions that a stalled partition ties up.
 //
 // Lower n if your ACLs allow only a few IDs. With fewer IDs, fewer stalled partitions make all
-// calls wait, and with up to three IDs, one can. Raise n if large calls or distant brokers keep
-// all running transactions busy, which [Stats.WaitingInQueue] shows. Small calls gain nothing
-// from that, because more transactions cost the brokers more.
+// calls wait. With up to three IDs, one partition can, and with five IDs, two can.
+//
+// Raise n if calls time out in the queue, because large calls or distant brokers keep all running
+// transactions busy, which [Stats.WaitingInQueue] shows. For example, 80 calls of 300 KB a second
+// at a round trip of 30 ms time out with the default, and succeed with Sessions(128). Small calls
+// gain nothing from that, because more transactions cost the brokers more.
 //
 // If n is lower after a crash, the transactions of the IDs that are no longer used stay open
 // until they time out.
@@ -37,12 +40,15 @@ func Sessions(n int) Opt { return opt(func(c *config) { c.sessions = n }) }
 //
 //   - MaxBufferedRecords and MaxBufferedBytes limit the records that the publisher has copied,
 //     for all calls together. A call that needs more than half of a limit counts as half,
-//     and waits while another such call has space.
+//     so that small calls keep the other half. It waits while another such call has space,
+//     separately for each limit. MaxBufferedBytes is unlimited by default; set it if your
+//     records are large.
 //   - ProducerLinger and ManualFlushing have no effect, because each transaction is flushed
 //     immediately.
 //   - RecordDeliveryTimeout acts like a deadline of each call's context.
 //   - The partitioner runs more than once for a record. Where it requires consistency, it must
-//     choose the same partition each time.
+//     choose the same partition each time. Each session has a partitioner of its own, so
+//     RoundRobinPartitioner takes turns within a session, not across all calls.
 func ProducerOpts(opts ...kgo.ProducerOpt) Opt {
 	return opt(func(c *config) { c.producerOpts = append(c.producerOpts, opts...) })
 }

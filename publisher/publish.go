@@ -32,27 +32,47 @@ import (
 const resultGrace = 10 * time.Second
 
 // Publish commits all of the records, or none. They may have any topics and partitions. A
-// goroutine's successful calls stay in order within each partition.
+// goroutine's successful calls stay in order within each partition. Concurrent calls have no order.
 //
 // A nil error means that the records are committed, once. Publish has then set their Topic,
-// Partition, Offset and Timestamp. It never touches them after it has returned. Every error
-// satisfies exactly one of two predicates in txnsession:
+// Partition, Offset and Timestamp. Every error satisfies exactly one of two predicates in
+// txnsession:
 //
 //   - IsNotCommitted: the records will never be committed, and you may publish them again.
-//   - IsOutcomeUnknown: the records are or may yet be committed, so a retry can duplicate them.
+//   - IsOutcomeUnknown: all of the records or none will be committed, so a retry can duplicate
+//     them. The publisher does not repeat them.
 //
 // If the error also matches [ErrRejected], the records are at fault, and a retry cannot help. If
 // it is also IsFatal, the publisher has stopped: see [Publisher.Err].
 //
-// Publish waits while the buffer is full or one of its partitions has stalled, so give ctx a
-// deadline. If ctx is done during such a wait, Publish returns immediately. Once the call has
-// joined a transaction, Publish waits for the result for up to 10 s after ctx is done, and may
-// succeed. The error of a canceled call names what has last held it up, such as a refused
-// connection, a partition without a leader or a quota. A record's Context passes values to hooks,
-// and cancels nothing.
+// Publish waits for metadata, for buffer space, for a stalled partition and for its transaction to
+// start, so give ctx a deadline. If ctx is done during such a wait, Publish returns IsNotCommitted
+// immediately. Once the call has joined a transaction, Publish waits for the result for up to 10 s
+// after ctx is done, and may succeed. After that, it returns IsOutcomeUnknown. The error of a
+// canceled call names what has last held it up, such as a refused connection, a partition without
+// a leader or a quota. A record's Context passes values to hooks, and cancels nothing.
+//
+// You may reuse the records and their memory as soon as Publish returns, whatever its result. A
+// reused record keeps the Timestamp that Publish has set, so zero that field to get the current time.
+//
+// # Failing records
+//
+// Only the call with the bad record gets its error.
+//
+//   - If a record is nil, has no topic or an illegal name for one, or exceeds the producer's size
+//     limits, the call fails before it joins a transaction.
+//   - If a topic or partition does not exist, the call waits for it outside any transaction, and
+//     fails after kgo.UnknownTopicRetries.
+//   - If a broker rejects a record, as for its size or a missing ACL, the publisher aborts the
+//     transaction, and repeats its calls in halves until that call fails alone.
+//
+// Publish checks a record and predicts its partition before any hook sees it. So a hook cannot
+// supply a missing topic, or shrink a record that is too large. If a hook enlarges a record beyond
+// the limits, the record fails its transaction, as if a broker had rejected it.
 //
 // If the partitioner, or a hook that runs while a record is buffered, panics for one of the
-// records, Publish panics. The other calls are unaffected.
+// records, Publish panics. The other calls are unaffected. A panic in a hook that runs in the
+// background ends the process, as in kgo.
 func (p *Publisher) Publish(ctx context.Context, records ...*kgo.Record) (err error) {
 	began := time.Now()
 	c := newCall(ctx)

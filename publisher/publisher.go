@@ -85,6 +85,12 @@ func New(nc *netclient.Client, prefix string, opts ...Opt) (*Publisher, error) {
 //
 // After an error, call Initialize again or close the publisher. If the error is
 // [txnsession.IsFatal], only a new publisher can succeed.
+//
+// Do not create a new publisher after [txnsession.IsFenced], whether Initialize, Publish or Err
+// has reported it. Another process has taken over the prefix. A new publisher would fence that
+// process and abort its transactions, and the two would keep fencing each other. The same holds
+// for a fatal error that matches kerr.ProducerFenced, which means that a takeover cannot be
+// ruled out.
 func (p *Publisher) Initialize(ctx context.Context) error {
 	began := time.Now()
 	if err := p.pool.Initialize(ctx); err != nil {

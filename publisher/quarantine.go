@@ -16,7 +16,15 @@ import (
 // Under load, nearly every group has a record for every partition. One partition that is offline or below its minimum
 // ISR would therefore stall all groups, and tie up all IDs. So a partition that lets an attempt stall is put in
 // quarantine, and its calls wait outside the queue. One of them at a time, the scout, gets a transaction of its own.
-// The first acknowledged record ends the quarantine.
+// The first acknowledged record ends the quarantine. In full:
+//
+//  1. An attempt has stalled when it has run four times as long as the slowest recent acknowledgement took. That limit
+//     is between 0.5 and 8 s (latency.go).
+//  2. The publisher aborts a stalled attempt that is shared and still writing. Its calls for healthy partitions join
+//     new groups (attempt.go).
+//  3. Calls for a partition that has not responded wait outside the groups. One after another, they try the partition
+//     in a transaction of their own (scouts.go).
+//  4. When the partition acknowledges a record, all of its calls continue.
 //
 // Halving alone was rejected, because each step would wait for another stall and tie up another ID. A quarantine
 // for the whole topic was rejected, because its healthy partitions need the throughput of shared transactions.

@@ -24,9 +24,9 @@ const closeGrace = 100 * time.Millisecond
 //
 // ctx limits the wait, which is at most 10 s. If ctx is already done, Close still
 // has 2 s for its abort, so that a deferred Close(ctx) works after SIGTERM has
-// canceled ctx. An error means that the abort failed (the coordinator aborts the
-// transaction when it times out) or that the wait was interrupted. The session is
-// closed in any case.
+// canceled ctx. An error means that the abort failed or that the wait was interrupted.
+// The transaction's timeout or the ID's next Initialize then aborts the transaction.
+// The session is closed in any case.
 //
 // Close logs a warning if it aborts records although nothing has failed and no
 // context is done, since a call of Commit is then probably missing.

@@ -55,13 +55,13 @@ type HookCommit interface {
 // ctx limits how long Commit waits and retries, not the transaction. A transaction
 // without any work is committed without a request.
 //
-// On Kafka 3.0 to 3.6, if a request with offsets got no response, Commit takes up to 5 s
-// longer: it bumps the epoch afterward, so that the broker rejects a delayed copy.
-//
 // While a Commit is running, an Abort is rejected, and a second Commit waits for the
 // result of the first. Suppose the second call's context is canceled, and the first call
 // then ends the transaction. Nothing is left to commit, so a further Commit is rejected.
 // Call [Session.Outcome] to learn the result.
+//
+// On Kafka 3.0 to 3.6, if a request with offsets got no response, Commit takes up to 5 s
+// longer: it bumps the epoch afterward, so that the broker rejects a delayed copy.
 //
 // [errors reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/errors.md
 func (s *Session) Commit(ctx context.Context) error {
@@ -89,12 +89,13 @@ func (s *Session) Commit(ctx context.Context) error {
 // StateAbortableError, because the participants may have dropped work. A prepared
 // transaction has no work to drop, and stays in StatePrepared.
 //
-// On Kafka 3.0 to 3.6, if a write has got no response, Abort bumps the epoch instead of
-// sending EndTxn, so that the write cannot arrive later. It then also waits for the markers.
-//
 // If Abort fails without being rejected, the next Begin finishes the abort. So you may
 // defer Abort with a context that could be done by then. Until that Begin, consumers
-// wait for the transaction, at most for its timeout.
+// wait for the transaction, at most for its timeout. Ignore the error of a deferred
+// Abort, since that call is rejected after a successful Commit.
+//
+// On Kafka 3.0 to 3.6, if a write has got no response, Abort bumps the epoch instead of
+// sending EndTxn, so that the write cannot arrive later. It then also waits for the markers.
 func (s *Session) Abort(ctx context.Context) error {
 	return s.end(ctx, "abort", statemachine.CallAbort, false)
 }

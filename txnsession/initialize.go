@@ -14,34 +14,42 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// Initialize gives the session its producer ID and epoch.
+// Initialize takes over the transactional ID, and gives the session its producer ID
+// and epoch. Call it once, before the first Begin. It aborts the transaction that the
+// ID's previous owner left open, and fences that owner, which can never commit again.
+// It aborts even a prepared transaction, so commit one that you have stored first.
 //
-// The first call takes over the transactional ID: it aborts the transaction that
-// another owner left open, and fences that owner. Later calls first query the
-// coordinator for the current owner. If it is another session, they fail with
-// [IsFenced] and send nothing more. Otherwise they send the identity that the
-// session holds (KIP-360), which cannot take the ID from another owner. One race
-// remains: if another session takes over and begins a transaction between the
-// query and the request, the coordinator aborts that transaction, and its owner
-// has to repeat it. (Kafka before 3.0 does not support the query, so the session
-// checks its epoch by sending an abort. Before 2.5 every call takes over.)
+// If ctx is canceled first, the session is in StateUninitialized and you may call
+// Initialize again; the takeover may have happened. Other errors need these steps:
 //
-// Sessions with the same ID on one netclient initialize one at a time: the last
-// to call Initialize owns the ID.
+//   - After TRANSACTIONAL_ID_AUTHORIZATION_FAILED, grant the ACL and call again.
+//   - INVALID_TRANSACTION_TIMEOUT is fatal: TransactionTimeout is above the broker's
+//     transaction.max.timeout.ms, so create a new session with a lower one.
+//   - After [IsFenced], stop. A new session would take the ID back from its new owner.
+//   - An error that is [IsFatal] and PRODUCER_FENCED but not IsFenced means that the
+//     session cannot rule out another owner, as after a request that arrived late:
+//     see IsFatal.
 //
 // Legal in StateUninitialized, StateReady and StateAbortableError, and while a
 // commit or abort is unresolved. In that case it first looks up how the
 // transaction ended, and Outcome then returns the result. It is rejected while the
-// end of a two-phase transaction is unresolved: repeat the Commit or Abort.
+// end of a transaction with [TwoPhaseCommit] is unresolved: repeat the Commit or Abort.
 //
-// If ctx is canceled first, the session is in StateUninitialized and you may call
-// Initialize again; the takeover may have happened. An error that is [IsFatal]
-// and PRODUCER_FENCED but not [IsFenced] means that the session cannot rule out
-// another owner, as after a request that arrived late: see IsFatal.
-// After TRANSACTIONAL_ID_AUTHORIZATION_FAILED, grant the ACL and
-// call again. INVALID_TRANSACTION_TIMEOUT is fatal: TransactionTimeout is above
-// the broker's transaction.max.timeout.ms, so create a new session with a lower
-// one.
+// # Later calls
+//
+// Only the first call takes over the ID. Later calls first query the
+// coordinator for the current owner. If it is another session, they fail with
+// IsFenced and send nothing more. Otherwise they send the identity that the
+// session holds (KIP-360), which cannot take the ID from another owner. One race
+// remains: if another session takes over and begins a transaction between the
+// query and the request, the coordinator aborts that transaction, and its owner
+// has to repeat it.
+//
+// Sessions with the same ID on one netclient initialize one at a time: the last
+// to call Initialize owns the ID.
+//
+// Kafka before 3.0 does not support the query, so the session checks its epoch by
+// sending an abort. Before 2.5 every call takes over.
 func (s *Session) Initialize(ctx context.Context) error {
 	const op = "initialize"
 	if err := s.takeSlot(ctx, statemachine.CallInitialize, op); err != nil {
@@ -76,9 +84,11 @@ func (s *Session) Initialize(ctx context.Context) error {
 	return s.initialize(ctx, op, false, func() { s.recordAfterInitialize(ctx, t) })
 }
 
-// InitializeKeepPrepared is Initialize for the recovery of a two-phase
-// transaction (KIP-939): it fences the previous owner but keeps the open
-// transaction. The session is then in StatePrepared, and Complete, Commit or
+// InitializeKeepPrepared needs a feature of KIP-939 that no released broker has. On
+// released Kafka, recover a prepared transaction with [ResumePrepared].
+//
+// With that feature, it is an Initialize that fences the previous owner but keeps the
+// open transaction. The session is then in StatePrepared, and Complete, Commit or
 // Abort ends the transaction. If no transaction was open, which is not an
 // error, the session is in StateReady: the transaction may have ended before.
 //

@@ -51,7 +51,8 @@ type Polled struct {
 // with an eager balancer or an InstanceID. It can join a new generation while it still
 // reads partitions that other members own or have processed. For such a consumer,
 // SendOffsets checks each partition's assignment and committed offset once per
-// generation, with DescribeGroups and OffsetFetch. If the check fails, the error is
+// generation, with DescribeGroups and OffsetFetch. The check needs no further ACL, and
+// works only with group metadata from PolledBy. If the check fails, the error is
 // abortable. To reprocess records on purpose with such a consumer, seeking is not
 // enough: commit the earlier offset too.
 func PolledBy(cl *kgo.Client, fetches kgo.Fetches) Polled {
@@ -136,7 +137,13 @@ func fetchedIDs(fetches kgo.Fetches) topicIDs {
 // latest first.
 //
 // Unlike kgo's GroupTransactSession, a session does not rewind the consumer when it aborts.
-// SendOffsets logs a warning if it finds that aborted records were skipped.
+// Without Rewind, the consumer therefore skips the aborted records.
+//
+// SendOffsets logs a warning if its offsets pass such records. It can tell only if the group
+// metadata comes from [PolledBy] or [GroupOf], and the group has not rebalanced since. A pool's
+// session warns only if the aborted transaction had sent the poll's offsets, since any other
+// abort may be an unrelated request's. A plain session counts every abort, so it can also warn
+// of a poll without output whose offsets you never send.
 func (p Polled) Rewind() {
 	cl := p.Group.consumer
 	if cl == nil {

@@ -28,6 +28,10 @@ var noTopicID [16]byte
 // has another ID by then. [PolledBy] does this for you. Offsets of a topic whose ID is
 // missing or zero go to whichever topic has the name.
 //
+// Use it with the metadata from [Unfenced] or [GroupOf]. Before Kafka 3.1, fetches have no
+// topic IDs, so PolledBy records none. From 2.8 on, you can look them up before you
+// consume, and pass them here.
+//
 // The map is not copied, and must not be modified afterward. Unless the cluster has
 // transaction version 2 and TxnOffsetCommit v6 (Kafka 4.4), the check costs one Metadata
 // request per SendOffsets.

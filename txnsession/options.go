@@ -47,9 +47,11 @@ func TransactionTimeout(d time.Duration) Opt {
 }
 
 // TransactionSessionTimeout sets how long the coordinator waits for a heartbeat
-// before it aborts an open transaction (KIP-1309). The default is 0: no
-// heartbeats. While a transaction is open or prepared, the session sends three
-// heartbeats in each timeout, whatever the application does. [TransactionTimeout]
+// before it aborts an open transaction (KIP-1309). No Kafka release supports heartbeats,
+// so there only [TransactionTimeout] ends the transaction of a process that has crashed.
+//
+// The default is 0: no heartbeats. While a transaction is open or prepared, the session
+// sends three heartbeats in each timeout, whatever the application does. TransactionTimeout
 // still applies. If no heartbeat succeeds for the whole timeout, a session with
 // an open transaction moves to StateAbortableError, since the coordinator aborts
 // the transaction too; [HookHeartbeatMiss] is called before that. A prepared one
@@ -72,9 +74,14 @@ func RequireHeartbeat() Opt {
 }
 
 // TwoPhaseCommit enables transactions without a time limit, for use with Prepare
-// (KIP-939; transaction.two.phase.commit.enable). If the cluster does not support them,
-// Initialize fails with [ErrTwoPhaseCommitUnsupported] before it sends anything that
-// could abort a transaction.
+// (KIP-939). Brokers have them only as an experimental feature. [Session.Prepare] works
+// without this option, provided that you commit within the [TransactionTimeout].
+//
+// If the cluster does not support them, Initialize fails with
+// [ErrTwoPhaseCommitUnsupported] before it sends anything that could abort a transaction.
+// If only the brokers' transaction.two.phase.commit.enable is off, the error is
+// TRANSACTIONAL_ID_AUTHORIZATION_FAILED, and Initialize has aborted nothing either. The
+// option cannot be combined with TransactionTimeout or [TransactionSessionTimeout].
 func TwoPhaseCommit() Opt {
 	return sessionOpt{func(c *config) { c.twoPhase = true }}
 }

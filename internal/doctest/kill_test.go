@@ -125,7 +125,7 @@ func TestShareWorkerCreatesOnlyMissingTopics(t *testing.T) {
 	})
 }
 
-// batchTable is the store of docs/two-phase-commit.md. A batch's one record is its ID.
+// batchTable is the store of docs/recipes/writer-and-committer.md. A batch's one record is its ID.
 type batchTable struct {
 	mu      sync.Mutex
 	due     []string
