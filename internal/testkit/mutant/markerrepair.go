@@ -35,7 +35,7 @@ func init() {
 
 		// Inference 2: the leader has accepted the next transaction's write.
 		repairMutant("markerrepair/forgets-a-marker-after-a-write-of-a-replaced-session", "TestLateWriteOfAReplacedSessionDoesNotHideItsLostAbort",
-			Edit{txn, "len(l.markers) > 0 && l.owner.Value() == t.Handle", "true"}),
+			Edit{txn, "len(l.markers.byKey) > 0 && l.owner.is(t.Handle)", "true"}),
 		repairMutant("markerrepair/lets-a-timed-out-transaction-join-a-lost-commit", "TestTransactionThatHasTimedOutDoesNotJoinALostCommit",
 			Edit{admit, "mayCommit := st", "mayCommit := true || st"}),
 
@@ -94,7 +94,7 @@ func init() {
 		repairMutant("markerrepair/one-marker-confirms-later-transactions-too", "TestLostAbortOfAnUnacknowledgedWriteIsRepaired",
 			Edit{check, "if !hasNext {", "if !hasNext || true {"}),
 		repairMutant("markerrepair/own-marker-stands-for-that-of-a-later-owner", "TestOwnMarkerDoesNotStandForThatOfALaterOwner",
-			Edit{previous, "e.from == l.previous", "true"}),
+			Edit{previous, "e.from == l.takeover.previous", "true"}),
 
 		// Inference 12: the offsets are not pending, or the group has them.
 		repairMutant("markerrepair/assumes-that-the-predecessor-sent-the-same-offsets", "TestSuccessorFindsPendingOffsetsThatItDoesNotSend",
@@ -107,7 +107,7 @@ func init() {
 			"TestTakeoverOnTheSameClientRepairsATransactionThatHasTimedOut",
 			Edit{previous, "l.endOpenLocked(st, nil)", ""}),
 		repairMutant("markerrepair/checks-one-partition-for-the-whole-topic", "TestSuccessorChecksEachPartitionThatItAdds",
-			Edit{previous, "l.markVisitedLocked(key)", "l.markVisitedLocked(wholeTopic(key.Topic))"}),
+			Edit{previous, "l.takeover.visited.add(key)", "l.takeover.visited.add(wholeTopic(key.Topic))"}),
 
 		// Inference 14: another producer's transaction is the likelier cause.
 		repairMutant("markerrepair/notes-no-outage-when-a-partition-loses-its-leader", "TestPartitionWithoutALeaderCountsAsAnOutage",
@@ -120,7 +120,7 @@ func init() {
 
 		// Inference 15: the marker of an empty transaction is expected like any other.
 		repairMutant("markerrepair/assumes-that-a-repeated-marker-cannot-be-lost", "TestRepeatedMarkerThatIsLostTooIsRepeatedAgain",
-			Edit{"internal/txn/markerrepair/repair.go", "l.putLocked(key, e)", "delete(l.markers, key)"}),
+			Edit{"internal/txn/markerrepair/repair.go", "l.putLocked(key, e)", "delete(l.markers.byKey, key)"}),
 
 		// Inference 16: no transaction stays open, or another process has repeated a dead member's commit.
 		repairMutant("markerrepair/takes-any-commit-for-a-repair-by-another-process", deadTest,

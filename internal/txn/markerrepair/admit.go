@@ -89,7 +89,7 @@ func (l *ledger) checkAndAdmit(ctx, txnCtx context.Context, t *Txn, key partitio
 func (l *ledger) expects(key partition) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for range l.decidedWithLocked(key) {
+	for range l.markers.decidedWith(key) {
 		return true
 	}
 	return false
@@ -101,7 +101,7 @@ func (l *ledger) tryAdmit(t *Txn, key partition, offsets Offsets, retry bool) bo
 	defer l.mu.Unlock()
 	if _, hasTouched := t.touches[key]; !hasTouched || retry {
 		l.visitLocked(key, offsets)
-		for key, e := range l.decidedWithLocked(key) {
+		for key, e := range l.markers.decidedWith(key) {
 			if retry || l.checking || l.mayBeLost(key, e) {
 				return false
 			}
@@ -132,7 +132,7 @@ func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets, st txn
 	mayCommit := st.ProducerID != t.Identity.ID || st.ProducerEpoch <= t.Identity.Epoch
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for key, e := range l.decidedWithLocked(written) {
+	for key, e := range l.markers.decidedWith(written) {
 		sent := t.touches[key].offsets
 		if key == written {
 			sent = sent.with(offsets)
@@ -154,8 +154,8 @@ func (l *ledger) admitChecked(t *Txn, written partition, offsets Offsets, st txn
 		default:
 			e.wanted = true
 			e.deferredAt = 0
-			l.markers[key] = e
-			l.mayHaveSuspects = true
+			l.markers.byKey[key] = e
+			l.markers.mayHaveSuspects = true
 			t.rejected = true
 			return false, fmt.Errorf("%w in %s, or may be: abort, and the next Begin writes it", l.w.errLostMarker, key)
 		}
@@ -196,7 +196,7 @@ func (l *ledger) mayIncludeLostCommitLocked(t *Txn, lost expected) bool {
 	case t.TV2:
 		return false
 	}
-	for _, e := range l.markers {
+	for _, e := range l.markers.byKey {
 		isLostCommit := e.verdict == Committed && e.loss >= lossPossible
 		if isLostCommit && e.touched {
 			return true
@@ -222,8 +222,8 @@ func (l *ledger) withdrawIfNotOpen(ctx context.Context, t *Txn) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for key := range t.touches {
-		for range l.decidedWithLocked(key) {
-			l.setTouchedLocked(key, false)
+		for range l.markers.decidedWith(key) {
+			l.markers.setTouched(key, false)
 			delete(t.touches, key)
 		}
 	}
@@ -233,5 +233,5 @@ func (l *ledger) withdrawIfNotOpen(ctx context.Context, t *Txn) {
 func (l *ledger) expectsAny() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return len(l.markers) > 0
+	return len(l.markers.byKey) > 0
 }

@@ -54,7 +54,7 @@ func (l *ledger) check(ctx context.Context, limit time.Duration, t *Txn, writeTa
 	c := markerCheck{ledger: l, txn: t, writeTarget: writeTarget}
 	l.mu.Lock()
 	l.checking = true
-	c.entries = maps.Clone(l.markers)
+	c.entries = maps.Clone(l.markers.byKey)
 	l.mu.Unlock()
 	defer func() {
 		l.mu.Lock()
@@ -74,7 +74,7 @@ func (l *ledger) check(ctx context.Context, limit time.Duration, t *Txn, writeTa
 		}
 		repairs = l.w.tc.Repairs(ctx, l.id)
 	}
-	if !repairs || l.silence.isIgnored() {
+	if !repairs || l.repair.silence.isIgnored() {
 		c.forgetUnchecked()
 		return c.st, true, nil
 	}
@@ -190,11 +190,11 @@ func (c *markerCheck) applyCoordinator(key partition, e expected) bool {
 func (c *markerCheck) update(key partition, change func(*expected)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if e, has := c.markers[key]; has && e.serial == c.entries[key].serial {
+	if e, has := c.markers.byKey[key]; has && e.serial == c.entries[key].serial {
 		change(&e)
-		c.markers[key] = e
+		c.markers.byKey[key] = e
 		if e.loss != lossUnchecked {
-			c.mayHaveSuspects = true
+			c.markers.mayHaveSuspects = true
 		}
 	}
 }
@@ -238,8 +238,8 @@ func (c *markerCheck) confirm(key partition) {
 func (c *markerCheck) forget(key partition) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.markers[key].serial == c.entries[key].serial {
-		delete(c.markers, key)
+	if c.markers.byKey[key].serial == c.entries[key].serial {
+		delete(c.markers.byKey, key)
 	}
 	delete(c.entries, key)
 }
@@ -265,7 +265,7 @@ func (c *markerCheck) applyFailures(ctx context.Context) error {
 			silent = &c.failures[i]
 		}
 	}
-	isIgnored := c.silence.recordCheck(silent != nil)
+	isIgnored := c.repair.silence.recordCheck(silent != nil)
 	if isIgnored {
 		c.giveUp(silent.err, silent.keys)
 	}

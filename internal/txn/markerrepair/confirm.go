@@ -23,7 +23,7 @@ func (t *Txn) Expects(key coordinator.Partition) (isExpected, isSuspect bool) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	e, has := l.markers[key]
+	e, has := l.markers.byKey[key]
 	mayBeLost := has && l.mayBeLost(key, e)
 	isWatched := has && !e.isDormant
 	return isWatched || mayBeLost, mayBeLost && !e.inherited
@@ -56,10 +56,10 @@ func (h *Handle) Confirm(ctx context.Context, last coordinator.Identity, markers
 	for key, e := range entries {
 		p, exists := partitionOf(topics[key.Topic], key.Index)
 		switch {
-		case l.markers[key].serial != e.serial:
+		case l.markers.byKey[key].serial != e.serial:
 			// The entry was replaced or removed meanwhile.
 		case p.Leader >= 0 && !coordinator.MayHaveLostLeader(e.leaderEpoch, p.LeaderEpoch):
-			delete(l.markers, key)
+			delete(l.markers.byKey, key)
 		case exists && p.Leader < 0:
 			moved = append(moved, key.Topic)
 			sawOutage = true
@@ -90,7 +90,7 @@ func (l *ledger) confirmable(last identity) map[partition]expected {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	entries := maps.Clone(l.markers)
+	entries := maps.Clone(l.markers.byKey)
 	maps.DeleteFunc(entries, func(key partition, e expected) bool { return key.IsGroup() || e.some(needsCheck) })
 	return entries
 }

@@ -134,7 +134,8 @@
 //
 // # Files
 //
-//	ledger.go            which markers a transactional ID still expects
+//	ledger.go            what a netclient remembers of a transactional ID, and its locks
+//	table.go             which markers the ID still expects
 //	entry.go             what it knows about each
 //	session.go           what a session calls between transactions, and what the ledger calls back
 //	txn.go               where a transaction has written

@@ -2,8 +2,6 @@ package markerrepair
 
 import (
 	"context"
-	"iter"
-	"slices"
 	"sync"
 	"sync/atomic"
 	"weak"
@@ -18,65 +16,78 @@ type (
 	txnState  = coordinator.Description
 )
 
-// ledger holds the expected markers of a transactional ID. It belongs to the netclient, so it
-// passes from a session to the one that replaces it.
+// ledger remembers the markers that Kafka should have written for one transactional ID, until each is confirmed or
+// repaired. It belongs to the netclient, so it passes from a session to the one that replaces it.
+//
+// It has two locks, because a check or repair waits for brokers, and the ID's writes must be recorded meanwhile:
+//
+//   - turn lets one check or repair run at a time, and is held across its requests. A session acquires it after its
+//     own slot.
+//   - mu is never held across a request. It is acquired after turn and after the session's mutex.
 type ledger struct {
-	id string // the transactional ID
-	w  *watcher
+	// These fields need no lock.
 
-	// turn is a lock that is held during checks and repairs. It is acquired after the session's slot, and guards
-	// unfinished, mustBump and silence.
-	turn chan struct{}
-	// unfinished is the empty transaction that may be open at the coordinator, or nil.
-	unfinished *emptyTxn
-	// repairing is set while an empty transaction is running or unfinished.
-	repairing atomic.Bool
-	// mustBump is set if a WriteTxnMarkers got no response before TV2. Until the epoch is bumped, the delayed request
-	// could decide the next transaction.
-	mustBump bool
-	// silence counts the checks that a working broker has ignored.
-	silence silence
+	id        string      // the transactional ID
+	w         *watcher    // the netclient's watcher, which checks the ledger in the background
+	repairing atomic.Bool // an empty transaction is running or unfinished
 
-	// mu guards what follows, and Txn's unexported fields. It is acquired after the session's mutex.
-	mu sync.Mutex
-	// owner is the handle of the session that was attached last: see Handle.Open and repairOrphan.
-	owner weak.Pointer[Handle]
-	// held is the latest identity that a session of this netclient has had. inherit resets it to NoIdentity.
-	held identity
-	// open is the transaction that the owner believes open.
-	open openTxn
-	// markers holds the entries, by partition or group.
-	markers map[partition]expected
-	// groups lists the keys of markers that are groups. It may also have groups whose entries are gone.
-	groups []partition
-	// serial is the serial of the entry that was stored last.
-	serial uint64
-	// previous is the last transaction of the ID's previous owner, or nil.
-	previous *predecessor
-	// visited lists, in sorted order, the topics, partitions and groups in which visitLocked has entered the
-	// markers of previous.
-	visited []partition
+	// turn guards repair. It is a channel, so that takeTurn can stop waiting when its context is done.
+	turn   chan struct{}
+	repair repairState
+
+	// mu guards the remaining fields, and the unexported fields of each Txn of the ID.
+	mu       sync.Mutex
+	markers  markerTable // the markers that are not confirmed yet
+	owner    ownerState  // the session of this netclient that has the ID
+	takeover takeover    // what the ID's previous owner may have left open
 
 	isLoopID  bool // the ID is a loop's, so the watcher may take it over for a repair if it has no session
 	exclusive bool // the ID is a loop's or a relay's, so no other client uses it
 	watched   bool // the ledger is in watcher.ledgers
 	checking  bool // a check is running; writes wait for it, because it may send WriteTxnMarkers
-
-	// mayTimeOut is set if no EndTxn of a session is known to have ended the ID's last transaction.
-	mayTimeOut bool
-	// completeUpTo is the serial of the last entry whose transaction is known to be complete.
-	completeUpTo uint64
-
-	// mayHaveSuspects and noSuspectsAt let hasSuspects skip its scan. noSuspectsAt is the count of disruptions at
-	// which the last scan found nothing, and mayHaveSuspects is set if an entry may have become suspect since.
-	mayHaveSuspects bool
-	noSuspectsAt    uint64
 }
 
-var (
-	touchMaps    coordinator.PartitionMaps[touch]
-	expectedMaps coordinator.PartitionMaps[expected]
-)
+// repairState is what one check or repair of an ID leaves for the next.
+type repairState struct {
+	// unfinished is the empty transaction that may still be open at the coordinator, or nil.
+	unfinished *emptyTxn
+	// mustBump is set if a WriteTxnMarkers got no response before TV2. Until the epoch is bumped, the delayed request
+	// could decide the next transaction.
+	mustBump bool
+	// silence counts the checks that a working broker has ignored.
+	silence silence
+}
+
+// ownerState describes the session that was attached to the ledger last: see Handle.Open and repairOrphan. A session
+// that replaces it learns from this state where the old session has written, and whether another client has had the ID since.
+type ownerState struct {
+	// handle points to the session weakly, so that a session that is dropped without Close can be collected.
+	handle weak.Pointer[Handle]
+	// held is the latest producer ID and epoch that a session of this netclient has had. It is NoIdentity from the
+	// time when a takeover records the ID's last transaction until the new session gets its own identity.
+	held identity
+	// open is the transaction that the session believes open.
+	open openTxn
+	// mayTimeOut is set if no EndTxn of a session is known to have ended the ID's last transaction, so that the
+	// coordinator may have aborted it after its timeout.
+	mayTimeOut bool
+}
+
+// is reports whether h is the handle of the owner, and not of a session that has been replaced.
+func (o *ownerState) is(h *Handle) bool { return o.handle.Value() == h }
+
+// takeover is the search for the markers that the ID's previous owner may have lost.
+//
+// The coordinator says how that owner's last transaction ended, but not where it wrote once it is complete. So when
+// the ID first writes to a topic or group, the ledger assumes that the transaction wrote there too, and expects its markers.
+type takeover struct {
+	// previous is the previous owner's last transaction, or nil if there is nothing to search for.
+	previous *predecessor
+	// visited holds the places where the ledger has already made that assumption, so that it makes it only once.
+	visited visitedSet
+}
+
+var touchMaps coordinator.PartitionMaps[touch]
 
 // takeTurn waits for the ledger's turn. It fails only if ctx is done.
 func (l *ledger) takeTurn(ctx context.Context) error {
@@ -90,56 +101,16 @@ func (l *ledger) takeTurn(ctx context.Context) error {
 
 func (l *ledger) releaseTurn() { <-l.turn }
 
-// putLocked stores an entry with a new serial, and makes sure that the watcher has the ledger.
+// putLocked stores an expected marker, and has the watcher look after it.
 func (l *ledger) putLocked(key partition, e expected) {
-	l.serial++
-	e.serial = l.serial
-	if e.isSuspect(l.noSuspectsAt) {
-		l.mayHaveSuspects = true
-	}
-	expectedMaps.Set(&l.markers, key, e)
-	if key.IsGroup() {
-		l.indexGroupLocked(key)
-	}
+	l.markers.put(key, e)
 	l.watchLocked()
 }
 
+// watchLocked includes the ledger in the watcher's rounds, unless it is included already.
 func (l *ledger) watchLocked() {
 	if !l.watched {
 		l.watched = true
 		l.w.add(l)
 	}
-}
-
-// sharesMarker reports whether one marker may decide both keys. A marker in __consumer_offsets decides
-// the producer's offsets in all groups of that partition, and the documented ACLs do not show which
-// those are. A write to one group therefore waits for the checks of all groups.
-func sharesMarker(p, other partition) bool {
-	return p == other || p.IsGroup() && other.IsGroup()
-}
-
-// decidedWithLocked yields the entries that a write to key may decide.
-func (l *ledger) decidedWithLocked(key partition) iter.Seq2[partition, expected] {
-	return func(yield func(partition, expected) bool) {
-		if !key.IsGroup() {
-			if e, has := l.markers[key]; has {
-				yield(key, e)
-			}
-			return
-		}
-		for _, group := range l.groups {
-			if e, has := l.markers[group]; has && !yield(group, e) {
-				return
-			}
-		}
-	}
-}
-
-// indexGroupLocked adds key to l.groups, and drops the groups that have no entry.
-func (l *ledger) indexGroupLocked(key partition) {
-	l.groups = slices.DeleteFunc(l.groups, func(group partition) bool {
-		_, has := l.markers[group]
-		return !has || group == key
-	})
-	l.groups = append(l.groups, key)
 }

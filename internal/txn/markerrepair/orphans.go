@@ -205,7 +205,7 @@ func (l *ledger) adopt(ctx context.Context, a *adoption, blocked []partition) er
 	l.exclusive = true
 	offsets := unknownOffsets(a.Offsets)
 	for _, key := range blocked {
-		if !l.hasVisitedLocked(key) { // otherwise its session has checked, and may be writing
+		if !l.takeover.visited.has(key) { // otherwise its session has checked, and may be writing
 			l.expectInheritedLocked(key, offsets)
 		}
 	}
@@ -288,6 +288,6 @@ func (l *ledger) forgetRepeated(lost map[partition]expected) bool {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.markers, func(key partition, e expected) bool { return lost[key].serial == e.serial })
+	maps.DeleteFunc(l.markers.byKey, func(key partition, e expected) bool { return lost[key].serial == e.serial })
 	return len(lost) > 0
 }

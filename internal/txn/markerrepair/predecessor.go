@@ -69,12 +69,12 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 	hasOnlyEnded := held && verdictOf(st) != Unknown && known.LeadsTo(now) // by a committer or the timeout
 	isAtRest := now == known && !st.IsOngoing()
 	isUnchanged := isAtRest || (tv2 && hasOnlyEnded)
-	if isUnchanged && !l.open.mayHaveEndedUnseen(st) {
+	if isUnchanged && !l.owner.open.mayHaveEndedUnseen(st) {
 		l.endOpenLocked(st, nil)
 		return
 	}
 	hasOwnEpoch := held && now == known
-	hasOwnTxnEnded := hasOnlyEnded && l.mayTimeOut
+	hasOwnTxnEnded := hasOnlyEnded && l.owner.mayTimeOut
 	p := &predecessor{
 		ended: ended{ident: now, verdict: verdictOf(st), tv2: tv2, start: max(st.StartTimestamp, 0)},
 		now:   now, at: time.Now(), isOwn: hasOwnEpoch || hasOwnTxnEnded, wasOngoing: st.IsOngoing(),
@@ -82,9 +82,9 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 	if tv2 && p.verdict != Unknown {
 		p.ident.Epoch-- // ending it has bumped the epoch, unless its client was older: see inheritedTransaction
 	}
-	l.previous = p
-	l.visited = nil
-	l.held = coordinator.NoIdentity
+	l.takeover.previous = p
+	l.takeover.visited = nil
+	l.owner.held = coordinator.NoIdentity
 	p.listed = make(map[partition]bool)
 	for _, topic := range st.Topics {
 		for _, part := range topic.Partitions {
@@ -103,11 +103,11 @@ func (l *ledger) inherit(st txnState, tv2 bool) {
 // endOpenLocked enters the markers of the transaction that a session of this netclient believes open, if st describes
 // it. That session is about to be replaced, so it will not enter them itself. p is the predecessor for st, if any.
 func (l *ledger) endOpenLocked(st txnState, p *predecessor) {
-	open := l.open
-	l.open = openTxn{}
+	open := l.owner.open
+	l.owner.open = openTxn{}
 	txn := ended{ident: open.ident, verdict: verdictOf(st), tv2: open.tv2, start: max(st.StartTimestamp, 0), isUntimed: true}
 	for key, touch := range open.touches {
-		l.setTouchedLocked(key, false)
+		l.markers.setTouched(key, false)
 		if open.isDescribedBy(st) {
 			l.expectLocked(key, expected{ended: txn, touch: touch, lastSeq: -1, since: time.Now(), from: p})
 		}
@@ -119,10 +119,10 @@ func (l *ledger) endOpenLocked(st txnState, p *predecessor) {
 func (l *ledger) known() (_ identity, held bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.held == coordinator.NoIdentity && l.previous != nil {
-		return l.previous.now, false
+	if l.owner.held == coordinator.NoIdentity && l.takeover.previous != nil {
+		return l.takeover.previous.now, false
 	}
-	return l.held, true
+	return l.owner.held, true
 }
 
 // visitLocked expects the predecessor's markers in a topic or group when the ID first writes to it.
@@ -131,40 +131,44 @@ func (l *ledger) visitLocked(key partition, offsets Offsets) {
 	if l.isLoopID && !key.IsGroup() {
 		l.w.outputs.add(key.Topic)
 	}
-	if l.previous == nil || l.hasVisitedLocked(key) {
+	if l.takeover.previous == nil || l.takeover.visited.has(key) {
 		return
 	}
-	if len(l.visited) == maxVisited {
-		l.previous = nil
+	if len(l.takeover.visited) == maxVisited {
+		l.takeover.previous = nil
 		return
 	}
 	topic := l.w.tc.CachedTopic(key.Topic)
 	if key.IsGroup() || topic == nil || len(topic.Partitions) == 0 { // AddPartitions does not load the topic
-		l.markVisitedLocked(key)
+		l.takeover.visited.add(key)
 		l.expectInheritedLocked(key, offsets)
 		return
 	}
 	for part := range max(int32(len(topic.Partitions)), key.Index+1) {
-		if in := (partition{Topic: key.Topic, Index: part}); !l.hasVisitedLocked(in) {
+		if in := (partition{Topic: key.Topic, Index: part}); !l.takeover.visited.has(in) {
 			l.expectInheritedLocked(in, nil)
 		}
 	}
-	l.markVisitedLocked(wholeTopic(key.Topic))
+	l.takeover.visited.add(wholeTopic(key.Topic))
 }
 
-// wholeTopic returns the key that stands for all partitions of a topic in ledger.visited.
+// visitedSet is a set of whole topics, single partitions and groups. It is a sorted slice, because a map would add a
+// tenth to the memory of an idle session.
+type visitedSet []partition
+
+// wholeTopic returns the key that stands for all partitions of a topic in a visitedSet.
 func wholeTopic(name string) partition { return partition{Topic: name, Index: math.MaxInt32} }
 
-// hasVisitedLocked reports whether visitLocked has covered key, alone or as part of its topic.
-func (l *ledger) hasVisitedLocked(key partition) bool {
-	_, hasKey := slices.BinarySearchFunc(l.visited, key, comparePartitions)
-	_, hasTopic := slices.BinarySearchFunc(l.visited, wholeTopic(key.Topic), comparePartitions)
+// has reports whether the set covers key, alone or as part of its topic.
+func (v *visitedSet) has(key partition) bool {
+	_, hasKey := slices.BinarySearchFunc(*v, key, comparePartitions)
+	_, hasTopic := slices.BinarySearchFunc(*v, wholeTopic(key.Topic), comparePartitions)
 	return hasKey || (hasTopic && !key.IsGroup())
 }
 
-func (l *ledger) markVisitedLocked(key partition) {
-	i, _ := slices.BinarySearchFunc(l.visited, key, comparePartitions)
-	l.visited = slices.Insert(l.visited, i, key) // a map would add a tenth to an idle session
+func (v *visitedSet) add(key partition) {
+	i, _ := slices.BinarySearchFunc(*v, key, comparePartitions)
+	*v = slices.Insert(*v, i, key)
 }
 
 func comparePartitions(a, b partition) int {
@@ -175,8 +179,8 @@ func comparePartitions(a, b partition) int {
 // that loops are known to write to. Begin can then repair them, and no transaction has to fail.
 func (l *ledger) visitOutputs(ctx context.Context) {
 	l.mu.Lock()
-	followsCommit := l.previous != nil && l.previous.verdict == Committed
-	isFirst := l.isLoopID && followsCommit && len(l.visited) == 0
+	followsCommit := l.takeover.previous != nil && l.takeover.previous.verdict == Committed
+	isFirst := l.isLoopID && followsCommit && len(l.takeover.visited) == 0
 	l.mu.Unlock()
 	if isFirst {
 		l.visitTopics(ctx, l.w.outputs.list())
@@ -192,7 +196,7 @@ func (l *ledger) visitOutputs(ctx context.Context) {
 func (l *ledger) visitDropped(ctx context.Context) {
 	l.mu.Lock()
 	var topics []string
-	if p := l.previous; p != nil {
+	if p := l.takeover.previous; p != nil {
 		topics = p.dropped
 		p.dropped = nil
 	}
@@ -228,16 +232,16 @@ func (l *ledger) visitCachedLocked(topics []string) {
 
 // expectInheritedLocked enters the predecessor's marker. An entry from before the predecessor does not cover it.
 func (l *ledger) expectInheritedLocked(key partition, offsets Offsets) {
-	if l.previous == nil {
+	if l.takeover.previous == nil {
 		return
 	}
-	isPrevious := func(e expected) bool { return e.from == l.previous }
-	if e, has := l.markers[key]; has && e.some(isPrevious) {
+	isPrevious := func(e expected) bool { return e.from == l.takeover.previous }
+	if e, has := l.markers.byKey[key]; has && e.some(isPrevious) {
 		return
 	}
 	l.expectLocked(key, expected{
-		ended: l.previous.ended, since: time.Now(),
+		ended: l.takeover.previous.ended, since: time.Now(),
 		touch:     touch{leaderEpoch: -1, disruptions: l.w.tc.Disruptions(), offsets: offsets, record: noRecord},
-		inherited: true, from: l.previous, listed: l.previous.listed[key],
+		inherited: true, from: l.takeover.previous, listed: l.takeover.previous.listed[key],
 	})
 }

@@ -17,7 +17,7 @@ import (
 // is written. It carries the epoch of the records, so the leader rejects it once a later epoch has
 // written. The caller holds the turn.
 func (l *ledger) writeMarker(ctx context.Context, in partition, leader int32, p transport.Producer, txn ended) bool {
-	if l.mustBump {
+	if l.repair.mustBump {
 		return false
 	}
 	res := l.w.tc.Lookup().Do(ctx, transport.Call{
@@ -44,7 +44,7 @@ func (l *ledger) writeMarker(ctx context.Context, in partition, leader int32, p 
 			return kerr.UnknownServerError.Code, ""
 		},
 	})
-	l.mustBump = !txn.tv2 && res.NoResponse
+	l.repair.mustBump = !txn.tv2 && res.NoResponse
 	return res.Err == nil
 }
 
@@ -100,7 +100,7 @@ func (l *ledger) repairable(producerID int64, v Verdict) map[partition]expected 
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	lost := make(map[partition]expected)
-	for key, e := range l.markers {
+	for key, e := range l.markers.byKey {
 		if e.canRepeat() && e.verdict == v && e.ident.ID == producerID {
 			lost[key] = e
 		}
@@ -113,7 +113,7 @@ func (l *ledger) repairable(producerID int64, v Verdict) map[partition]expected 
 func (l *ledger) repairByEmpty(ctx context.Context, h *Handle) {
 	s := h.Session
 	l.repairing.Store(true)
-	defer func() { l.repairing.Store(l.unfinished != nil) }()
+	defer func() { l.repairing.Store(l.repair.unfinished != nil) }()
 	for _, v := range []Verdict{Committed, Aborted} {
 		status := s.Status()
 		held := status.Identity
@@ -121,7 +121,7 @@ func (l *ledger) repairByEmpty(ctx context.Context, h *Handle) {
 		if len(lost) == 0 || !l.belongsTo(h) {
 			continue
 		}
-		needsNewEpoch := status.MustInit || l.mustBump || held.Epoch > coordinator.LastEpoch
+		needsNewEpoch := status.MustInit || l.repair.mustBump || held.Epoch > coordinator.LastEpoch
 		if needsNewEpoch {
 			isBumped := l.bump(ctx, s, held)
 			if !isBumped {
@@ -136,7 +136,7 @@ func (l *ledger) repairByEmpty(ctx context.Context, h *Handle) {
 		if !opened {
 			return
 		}
-		l.unfinished = e
+		l.repair.unfinished = e
 		graced, cancel := context.WithCancel(context.WithoutCancel(ctx))
 		stop := context.AfterFunc(ctx, func() { time.AfterFunc(emptyGrace, cancel) })
 		err := l.finishEmpty(graced)
@@ -152,7 +152,7 @@ func (l *ledger) repairByEmpty(ctx context.Context, h *Handle) {
 func (l *ledger) belongsTo(h *Handle) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.owner.Value() == h
+	return l.owner.is(h)
 }
 
 // bump bumps the epoch, so that no delayed request becomes part of the empty transaction. It reports whether it
@@ -162,7 +162,7 @@ func (l *ledger) bump(ctx context.Context, s Session, held identity) bool {
 	if !isBumped {
 		return false
 	}
-	l.mustBump = false
+	l.repair.mustBump = false
 	return true
 }
 
@@ -218,7 +218,7 @@ func (e *emptyTxn) add(ctx context.Context, lane *transport.Lane, id string, los
 // commit has added its partition and is then interrupted. InitProducerId would abort it, and that abort
 // marker would erase the very records that the repair was meant to commit.
 func (l *ledger) finishEmpty(ctx context.Context) error {
-	e := l.unfinished
+	e := l.repair.unfinished
 	if e == nil {
 		return nil
 	}
@@ -258,7 +258,7 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 				"transactional_id", l.id, "producer_id", e.ident.ID, "err", res.Err)
 		}
 	}
-	l.unfinished = nil
+	l.repair.unfinished = nil
 	e.s.Advance(e.ident, next)
 	return nil
 }

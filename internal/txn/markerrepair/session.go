@@ -99,7 +99,7 @@ func (l *ledger) beforeInit(ctx context.Context, req Init) error {
 	}
 	erasesPredecessor := req.TakesOver && !req.KeepsPrepared
 	if erasesPredecessor && l.w.tc.Repairs(ctx, l.id) {
-		if st, found := l.describePatiently(ctx, &l.silence); found {
+		if st, found := l.describePatiently(ctx, &l.repair.silence); found {
 			l.inherit(st, req.TV2)
 		} else if ctx.Err() != nil {
 			return fmt.Errorf("looking up the last transaction of the ID: %w", context.Cause(ctx))
@@ -111,13 +111,13 @@ func (l *ledger) beforeInit(ctx context.Context, req Init) error {
 // attachLocked makes h's session the owner of the ledger.
 func (l *ledger) attachLocked(h *Handle) {
 	h.ledger.Store(l)
-	l.owner = weak.Make(h)
+	l.owner.handle = weak.Make(h)
 }
 
 // liveOwner returns the handle of the session that can still use the ID, or nil.
 func (l *ledger) liveOwner() *Handle {
 	l.mu.Lock()
-	h := l.owner.Value()
+	h := l.owner.handle.Value()
 	l.mu.Unlock()
 	if h == nil || !h.Session.Status().Live {
 		return nil
@@ -134,7 +134,8 @@ func (h *Handle) BeforeInitRetry(ctx context.Context, _ transport.Result) bool {
 		return true
 	}
 	l.mu.Lock()
-	wasOpen := l.previous != nil && l.previous.verdict == Unknown && len(l.previous.listed) > 0
+	p := l.takeover.previous
+	wasOpen := p != nil && p.verdict == Unknown && len(p.listed) > 0
 	l.mu.Unlock()
 	if wasOpen {
 		if st, found := l.describePatiently(ctx, new(silence)); found {
@@ -152,8 +153,8 @@ func (h *Handle) Hold(id coordinator.Identity) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if id.ID != l.held.ID || id.Epoch > l.held.Epoch {
-		l.held = id
+	if id.ID != l.owner.held.ID || id.Epoch > l.owner.held.Epoch {
+		l.owner.held = id
 	}
 }
 
@@ -233,23 +234,12 @@ func (h *Handle) BeforeBegin(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// hasSuspects reports whether some entry is suspect, other than those that deferRest has left to the watcher.
+// hasSuspects reports whether Begin must check the ledger: see markerTable.hasSuspects.
 func (l *ledger) hasSuspects() bool {
 	disruptions := l.w.tc.Disruptions()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if disruptions == l.noSuspectsAt && !l.mayHaveSuspects {
-		return false // without a scan, which would cost a small transaction too much
-	}
-	for _, e := range l.markers {
-		isDeferred := e.deferredAt == disruptions+1
-		if e.isSuspect(disruptions) && !isDeferred {
-			return true
-		}
-	}
-	l.noSuspectsAt = disruptions
-	l.mayHaveSuspects = false
-	return false
+	return l.markers.hasSuspects(disruptions)
 }
 
 // untouchAll clears what the abandoned transaction of an earlier session has touched. h's session has
@@ -257,9 +247,9 @@ func (l *ledger) hasSuspects() bool {
 func (l *ledger) untouchAll(h *Handle) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for key, e := range l.markers {
-		if e.touched && l.owner.Value() == h {
-			l.setTouchedLocked(key, false)
+	for key, e := range l.markers.byKey {
+		if e.touched && l.owner.is(h) {
+			l.markers.setTouched(key, false)
 		}
 	}
 }
@@ -268,12 +258,12 @@ func (l *ledger) untouchAll(h *Handle) {
 func (l *ledger) deferRest(wasChecked bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for key, e := range l.markers {
+	for key, e := range l.markers.byKey {
 		needsCheck := e.loss < lossPossible && !wasChecked
 		cannotRepair := e.loss >= lossPossible && !e.canRepeat()
 		if needsCheck || cannotRepair {
 			e.deferredAt = l.w.tc.Disruptions() + 1
-			l.markers[key] = e
+			l.markers.byKey[key] = e
 		}
 	}
 }

@@ -77,7 +77,7 @@ func (t *Txn) Dropped(topic string) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p := l.previous
+	p := l.takeover.previous
 	if !t.rejected || p == nil {
 		return
 	}
@@ -99,9 +99,9 @@ func (t *Txn) Accepted(key coordinator.Partition) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	// After a takeover the entry is the successor's, and may be for t itself, whose lost marker has let this write in.
-	if len(l.markers) > 0 && l.owner.Value() == t.Handle {
-		delete(l.markers, key)
-		l.completeUpTo = l.serial // the coordinator begins t only when all earlier transactions are complete
+	if len(l.markers.byKey) > 0 && l.owner.is(t.Handle) {
+		delete(l.markers.byKey, key)
+		l.markers.completeUpTo = l.markers.serial // the coordinator begins t only when all earlier transactions are complete
 	}
 	if touch, has := t.touches[key]; has && !touch.record.isKnown() {
 		touch.record.batches++
@@ -141,20 +141,20 @@ func (t *Txn) End(how Ending, nextSeqs map[coordinator.Partition]int32) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	replaced := l.owner.Value() != t.Handle
+	replaced := !l.owner.is(t.Handle)
 	txn := ended{ident: t.Identity, verdict: how.Verdict, tv2: t.TV2, start: how.StartMillis, isInDoubt: how.Verdict == Unknown, isUntimed: how.IsUntimed}
 	now := time.Now()
 	for key, touch := range t.touches {
 		if !replaced {
-			l.setTouchedLocked(key, false)
-		} else if e, has := l.markers[key]; !has || e.ident.Epoch > t.Identity.Epoch {
+			l.markers.setTouched(key, false)
+		} else if e, has := l.markers.byKey[key]; !has || e.ident.Epoch > t.Identity.Epoch {
 			continue // the session that has taken over has inherited t, and may have written there since
 		}
 		l.expectLocked(key, expected{ended: txn, touch: touch, lastSeq: nextSeqs[key] - 1, since: now})
 	}
-	if l.open.ident == t.Identity {
-		l.open = openTxn{}
-		l.mayTimeOut = txn.isUntimed || txn.isInDoubt
+	if l.owner.open.ident == t.Identity {
+		l.owner.open = openTxn{}
+		l.owner.mayTimeOut = txn.isUntimed || txn.isInDoubt
 	}
 	touchMaps.Free(&t.touches)
 	t.hasEnded = true
@@ -162,7 +162,7 @@ func (t *Txn) End(how Ending, nextSeqs map[coordinator.Partition]int32) {
 
 // expectLocked enters the marker of a transaction, behind any earlier one that is unconfirmed.
 func (l *ledger) expectLocked(key partition, e expected) {
-	if earlier, has := l.markers[key]; has {
+	if earlier, has := l.markers.byKey[key]; has {
 		e = earlier.followedBy(e)
 	}
 	l.putLocked(key, e)
@@ -183,19 +183,11 @@ func (l *ledger) touchLocked(t *Txn, key partition, offsets Offsets) {
 	}
 	write.offsets = write.offsets.with(offsets)
 	touchMaps.Set(&t.touches, key, write)
-	if l.owner.Value() != t.Handle {
+	if !l.owner.is(t.Handle) {
 		return
 	}
-	l.setTouchedLocked(key, true)
-	l.open = openTxn{ident: t.Identity, tv2: t.TV2, touches: t.touches}
-	l.mayTimeOut = true
+	l.markers.setTouched(key, true)
+	l.owner.open = openTxn{ident: t.Identity, tv2: t.TV2, touches: t.touches}
+	l.owner.mayTimeOut = true
 	l.watchLocked() // so that a successor finds this ledger
-}
-
-// setTouchedLocked sets the touched flag of all entries that a write to key may decide.
-func (l *ledger) setTouchedLocked(key partition, touched bool) {
-	for key, e := range l.decidedWithLocked(key) {
-		e.touched = touched
-		l.markers[key] = e
-	}
 }

@@ -112,7 +112,7 @@ func (w *watcher) ledgerOf(id string) *ledger {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.byID[id] == nil {
-		l := &ledger{id: id, w: w, held: coordinator.NoIdentity, turn: make(chan struct{}, 1), watched: true}
+		l := &ledger{id: id, w: w, owner: ownerState{held: coordinator.NoIdentity}, turn: make(chan struct{}, 1), watched: true}
 		w.byID[id] = l
 		w.ledgers[l] = true
 		w.scheduleLocked()
@@ -169,7 +169,7 @@ func (w *watcher) round(ctx context.Context) {
 func (l *ledger) entriesToPoll() (entries map[partition]expected) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for key, e := range l.markers {
+	for key, e := range l.markers.byKey {
 		isNew := e.loss == lossUnchecked && !e.inherited && time.Since(e.since) < watchInterval/2
 		if e.touched || isNew || e.staysDormant(l.w.tc.Disruptions()) {
 			continue
@@ -292,8 +292,8 @@ func (l *ledger) settle(polled map[partition]expected, mayWrite bool) (needsChec
 		age := time.Since(e.since)
 		lacksVerdict := e.some(func(e expected) bool { return e.verdict == Unknown })
 		isSettled := (age >= settledAfter && !lacksVerdict) || age >= keepFor
-		isOutdated := l.markers[key].serial != e.serial // the entry was replaced or removed during the poll
-		mayBeIncomplete := e.serial > l.completeUpTo
+		isOutdated := l.markers.byKey[key].serial != e.serial // the entry was replaced or removed during the poll
+		mayBeIncomplete := e.serial > l.markers.completeUpTo
 		switch {
 		case e.inherited, e.isSuspect(l.w.tc.Disruptions()):
 			needsCheck = true
@@ -303,11 +303,11 @@ func (l *ledger) settle(polled map[partition]expected, mayWrite bool) (needsChec
 		case !isSettled || isOutdated:
 			// The next round looks at it again.
 		case mayWrite && mayBeIncomplete:
-			current := l.markers[key]
+			current := l.markers.byKey[key]
 			current.isDormant = true
-			l.markers[key] = current
+			l.markers.byKey[key] = current
 		default:
-			delete(l.markers, key)
+			delete(l.markers.byKey, key)
 		}
 	}
 	return needsCheck
@@ -348,13 +348,13 @@ func (l *ledger) repairIdle(round context.Context) {
 func (l *ledger) warnOfLosses() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for key, e := range l.markers {
+	for key, e := range l.markers.byKey {
 		// Before TV2, what is pending in a group may be a later transaction's, and an operator would act on the verdict.
 		sharesEpoch := key.IsGroup() && !e.tv2
 		mayBeOpenTxn := sharesEpoch && e.touched
 		if e.loss == lossCertain && !e.warned && !mayBeOpenTxn {
 			e.warned = true
-			l.markers[key] = e
+			l.markers.byKey[key] = e
 			if sharesEpoch {
 				e.verdict = e.unverifiedVerdict()
 			}
@@ -370,20 +370,20 @@ func (l *ledger) unwatchIfDone() {
 	live := l.liveOwner() != nil
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.markers, func(_ partition, e expected) bool {
+	maps.DeleteFunc(l.markers.byKey, func(_ partition, e expected) bool {
 		isExpired := time.Since(e.since) > keepFor
 		if e.staysDormant(l.w.tc.Disruptions()) {
-			isComplete := e.serial <= l.completeUpTo
+			isComplete := e.serial <= l.markers.completeUpTo
 			return isExpired || !live || isComplete
 		}
 		return isExpired && !live
 	})
-	if len(l.markers) > 0 {
+	if len(l.markers.byKey) > 0 {
 		return
 	}
-	expectedMaps.Free(&l.markers)
-	p := l.previous
-	mayBeReplaced := live && (l.isLoopID || l.open.touches != nil) // its successor on this netclient must find the ledger
+	expectedMaps.Free(&l.markers.byKey)
+	p := l.takeover.previous
+	mayBeReplaced := live && (l.isLoopID || l.owner.open.touches != nil) // its successor on this netclient must find the ledger
 	hasRecentPredecessor := p != nil && time.Since(p.at) < keepFor
 	needsPredecessor := hasRecentPredecessor && (l.isLoopID || len(p.listed) > 0)
 	if mayBeReplaced || needsPredecessor || l.repairing.Load() {

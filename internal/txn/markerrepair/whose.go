@@ -130,7 +130,7 @@ func (e expected) laterHasEpoch(epoch int16) bool {
 // time tells them apart: in that case the open transaction's records are older than the committed one.
 func (c *markerCheck) inheritedTransaction(e expected, p transport.Producer, isLive bool) (ended, bool) {
 	c.mu.Lock()
-	tookOver := c.held != coordinator.NoIdentity
+	tookOver := c.owner.held != coordinator.NoIdentity
 	exclusive := c.exclusive
 	c.mu.Unlock()
 	epoch := int16(p.ProducerEpoch)
@@ -183,7 +183,7 @@ func (c *markerCheck) applyBlocked(key partition) {
 	c.mu.Lock()
 	// Another client's last commit may have been anywhere, and the open transaction one that it aborted.
 	mayBeElsewhere := e.isPresumed() && !c.exclusive
-	mayBePredecessors := !e.found.offsets.lacksAny() && c.previous.contradicts(e.ended, key)
+	mayBePredecessors := !e.found.offsets.lacksAny() && c.takeover.previous.contradicts(e.ended, key)
 	c.mu.Unlock()
 	e.verdict = e.unverifiedVerdict()
 	if e.verdict != Unknown && !mayBeElsewhere && !mayBePredecessors {
@@ -217,14 +217,14 @@ func (l *ledger) observe(st txnState) {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.previous != nil {
-		l.previous.learn(st)
+	if l.takeover.previous != nil {
+		l.takeover.previous.learn(st)
 	}
-	for key, e := range l.markers {
+	for key, e := range l.markers.byKey {
 		hasLearned := e.learnAll(st)
 		if hasLearned {
 			e.since = time.Now()
-			l.markers[key] = e
+			l.markers.byKey[key] = e
 		}
 	}
 }
