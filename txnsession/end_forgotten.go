@@ -31,7 +31,27 @@ import (
 // an add after an applied EndTxn would open another transaction, which hides the outcome and can time out. The same goes
 // for a prepared transaction, which a committer may end without a new epoch.
 //
-// docs/lost-markers.md lists the cases that remain.
+// These cases remain. docs/reference/kafka-bugs.md sums them up for users.
+//
+//   - Transaction version 0 or 1. An add that follows an applied EndTxn would open a new transaction.
+//   - A prepared transaction, and any committer. The committer does not know the partitions, and the writer does not
+//     know whether the transaction has ended.
+//   - A crash, a timeout, or Initialize during the transaction. The coordinator aborts only the partitions that it
+//     remembers.
+//   - A session that a pool, a loop or a relay replaces because it could not end its transaction. As after a crash, the
+//     new session does not know the partitions.
+//   - The repeated adds fail. An abort gives them half of its remaining time. A commit logs a warning and proceeds if a
+//     working coordinator rejects them, or fails them for addRetryLimit.
+//   - A commit after AddPartitions or KIP-1289's acknowledgements. The session could add only a part of the work again,
+//     and would commit that part alone.
+//   - An application's own participant that sends Produce requests. The session does not see that its add has failed,
+//     unless the coordinator then rejects the commit.
+//   - An abort of a partition or group that has confirmed no write. The abort marker could replace the lost marker of an
+//     earlier commit.
+//   - A commit whose whole transaction is forgotten, if the session lacks READ on the first topic that it wrote to. When
+//     that transaction follows an abort or is past its timeout, the coordinator's state looks the same as if an operator
+//     had aborted it, and only that topic shows which has happened. Commit logs a warning, and fails or reports an
+//     unknown outcome.
 
 // addRetryLimit is how long an add is retried at one broker. Clients need not send adds under TV2, so a broker or proxy
 // that fails only them must not block EndTxn.

@@ -119,9 +119,10 @@ func TestDocumentedErrorsExist(t *testing.T) {
 	for _, name := range []string{"ErrAborting", "ErrMaxBuffered"} { // kgo's
 		known[name] = true
 	}
+	all := pages(t)
 	for _, m := range regexp.MustCompile("`(?:txnloop|txnsession|producer|heartbeat|netclient|outbox|inbox|state|kgo)?\\.?((?:Err[A-Z]|Is[A-Z])\\w*|\\w+Error)`").
-		FindAllStringSubmatch(pages(t)["docs/errors.md"], -1) {
-		require.True(t, known[m[1]], "docs/errors.md lists %s, which no package exports", m[1])
+		FindAllStringSubmatch(all["docs/errors.md"]+all["docs/reference/errors.md"], -1) {
+		require.True(t, known[m[1]], "docs/errors.md or its reference lists %s, which no package exports", m[1])
 	}
 }
 

@@ -301,7 +301,7 @@ func TestErrorsReferencePage(t *testing.T) {
 	var want strings.Builder
 	want.WriteString(introduction + marker)
 	for _, table := range situationTables {
-		fmt.Fprintf(&want, "\n## %s\n\n", table.heading)
+		fmt.Fprintf(&want, "\n### %s\n\n", table.heading)
 		want.WriteString("| situation | state | call | predicates | matches | state afterward | visible |\n|---|---|---|---|---|---|---|\n")
 		for _, s := range table.situations {
 			want.WriteString(situationRows(t, s, table.calls))

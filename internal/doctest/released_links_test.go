@@ -45,6 +45,7 @@ var alertsLinkedToRunbooks = []string{
 var releasedHeadings = []struct{ source, page, heading string }{
 	{"dashboard.json", "docs/runbooks.md", "Runbooks"},
 	{"kubernetes.yaml", "docs/operations.md", "Deploy on Kubernetes"},
+	{"txnsession.State", "docs/errors.md", "Session states"},
 	{"state.ErrMismatch", "docs/runbooks.md", "Fail over a table to a mirror"},
 	{"state.ErrMismatch", "docs/state.md", "Add partitions"},
 	{"state.ErrMismatch", "docs/state.md", "Rebuild a table"},

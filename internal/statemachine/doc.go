@@ -2,7 +2,7 @@
 //
 // It uses no clock, I/O or locks. A session stores a [State], calls [Next] on
 // each [Event], and calls [Allowed] to find out which methods are legal. A test
-// generates the states in docs/errors.md and the transitions in
+// generates the states in docs/reference/errors.md and the transitions in
 // docs/internals/state-machine.md from the same table.
 //
 // States and names follow Kafka's own transaction manager (and KIP-1310's
