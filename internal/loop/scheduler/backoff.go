@@ -127,7 +127,7 @@ func (s *Scheduler[R]) easeBrakes(p *partition[R], g *retry[R], hadClock bool) {
 }
 
 // pace shortens a backoff, so that each of a partition's failing records gets the attempts that [lineWait] requires
-// within the given time.
+// within the given time. The loop thus retries them just often enough for their clocks to run side by side within RetryFor.
 func (s *Scheduler[R]) pace(p *partition[R], t *throttle, within time.Duration) {
 	attempts := minTriesInLine * max(1, p.failing-p.postponed)
 	t.endBy(s.clock.now.Add(within / time.Duration(attempts)))

@@ -19,7 +19,7 @@ func (s *Scheduler[R]) callDone(c *Call[R], res *Result[R]) {
 		s.probeDone(c, res)
 	case res.Undo:
 		if res.TooLarge {
-			c.records[0].bulk = needsTransaction
+			c.records[0].outputNeed = needsTransaction
 		}
 		s.fail([]*Call[R]{c}, res)
 	default:

@@ -98,7 +98,7 @@ func (s *Scheduler[R]) startCall() bool {
 		c = s.newCall(s.takeRetry(first, limit))
 	}
 	c.tag = tag
-	if c.records[0].bulk == needsTransaction {
+	if c.records[0].outputNeed == needsTransaction {
 		c.Alone = true
 		s.outputRoom.beginAlone(c)
 	}

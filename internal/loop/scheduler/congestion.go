@@ -68,7 +68,8 @@ func (c *congestion) noteAdvised() { c.hasAdvised = true }
 func (c *congestion) isStarved() bool { return c.idleChecks >= starvedChecks }
 
 // isTurnoverLate reports whether a partition may have waited too long for a fetch. A member that empties its buffer
-// within seconds waits longer, because it would run out of work while a paused partition is resumed.
+// within seconds waits longer, because it would run out of work while a paused partition is resumed. So a rotation of the
+// brokers' responses may take about half a second, or 1.5 s in such a member, before partitions take turns.
 func (c *congestion) isTurnoverLate(maxBytes int64) bool {
 	if c.isFast(maxBytes) {
 		return c.staleChecks >= 3

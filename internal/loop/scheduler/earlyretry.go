@@ -3,7 +3,7 @@ package scheduler
 import "time"
 
 // retryEarly ends the backoffs of the records that may be poison. It follows the success of a record that had failed
-// many times, which suggests that a partial outage has ended.
+// minTriesInLine times, which suggests that a partial outage has ended.
 //
 // Suppose that a sink's shard is up for five seconds of each minute. A record whose backoff has grown to ten seconds can
 // miss all of those moments, and would be discarded although the sink had time to write it.

@@ -104,7 +104,7 @@ func (fp *fetchPause) expectsSparseBatch(now time.Time) bool {
 // end returns when a pause of some length ends, or zero if there is none. neededAt is when the member must have the
 // latest records, or zero if that is unknown.
 func (fp *fetchPause) end(length time.Duration, neededAt time.Time) time.Time {
-	// A shorter pause would save few requests.
+	// A pause of less than two round trips would save few requests.
 	isWorthwhile := fp.roundTrip > 0 && length >= 2*(fp.roundTrip+minFetchPause)
 	if !isWorthwhile {
 		return time.Time{}

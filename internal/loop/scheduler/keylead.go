@@ -12,12 +12,15 @@ import (
 // so after half a minute the others are 15,000 records ahead of it. None of them is committed any sooner
 // for that. But a drain has only seconds to close the gaps, and the partition's next owner would repeat
 // all the rest. So a record waits if a drain could not get to an earlier one, whose key is a bottleneck.
+// The other keys thus get ahead by about 2.5 s of that key's work, which is half of drainTime, or by minChain
+// of its records if that is more.
 //
 // Waiting must cost no speed, so these hold up nothing:
 //
 //   - A key whose records end within the buffer, as in an upload of a hundred events. The next uploads
 //     can run beside it, whether their records follow it or alternate with it.
-//   - A key that is too rare or quick to keep the other calls waiting. It catches up.
+//   - A key that is too rare or quick to keep the other calls waiting, because it is not clearly slower than
+//     all others together. It catches up.
 //   - A failing key. No drain could close its gap, and the successes of others are the evidence against it.
 //
 // And a key that is about as frequent as the bottleneck never waits. Two bottlenecks would otherwise take turns at holding each

@@ -94,7 +94,7 @@ func (s *Scheduler[R]) settleRoomRequest(c *Call[R], haveCallsStarted bool) bool
 		return false
 	default:
 		for _, r := range c.records {
-			r.bulk = max(r.bulk, needsRoom)
+			r.outputNeed = max(r.outputNeed, needsRoom)
 		}
 		s.undo(c)
 	}
@@ -138,22 +138,22 @@ func (s *Scheduler[R]) followsWaitForRoom(r *Record[R]) bool {
 	})
 }
 
-// bulk is what an earlier call has shown about the size of a record's output. It is 0 for most records.
-type bulk uint8
+// outputNeed is what an earlier call has shown about the size of a record's output. It is 0 for most records.
+type outputNeed uint8
 
 const (
-	needsRoom        bulk = iota + 1 // the call was undone while it waited for room
-	needsTransaction                 // the output is too large to hold
+	needsRoom        outputNeed = iota + 1 // the call was undone while it waited for room
+	needsTransaction                       // the output is too large to hold
 )
 
-// isTooBulky reports whether r has a bulk, and would get no further now than the last time.
+// isTooBulky reports whether r has an outputNeed, and would get no further now than the last time.
 func (s *Scheduler[R]) isTooBulky(r *Record[R]) bool {
-	if r.bulk == 0 {
+	if r.outputNeed == 0 {
 		return false
 	}
 	isCommittable := s.followsNoRecord(r) || s.commitsPastGaps(r.partition) && r.isFirstOfKey()
 	isStillInCall := slices.ContainsFunc(s.calls.running, func(c *Call[R]) bool { return slices.Contains(c.records, r) }) // rule 1
-	waitsForOtherAlone := r.bulk == needsTransaction && s.outputRoom.alone != nil
+	waitsForOtherAlone := r.outputNeed == needsTransaction && s.outputRoom.alone != nil
 	return !isCommittable || isStillInCall || waitsForOtherAlone
 }
 

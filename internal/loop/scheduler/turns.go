@@ -237,7 +237,12 @@ func (t *turns[R]) guessRecordTime(p *partition[R]) time.Duration {
 // exceedsQuota reports whether p is at its quota, or has records that wait outside the buffer.
 func (p *partition[R]) exceedsQuota() bool { return p.quota.isReached || len(p.arrivals.batches) > 0 }
 
-// hasBacklog reports whether p cannot be expected to finish its records soon.
+// hasBacklog reports whether p cannot be expected to finish its records soon. That is so if its last call has failed, if
+// its queued records are a second of work, or if it has more than a full call of records whose speed is unknown.
+//
+// It is also so if p has more records than its quota lets into the buffer. The exception is a quick burst: less than
+// callTurnTime of work in all, in records that are at least four times as quick as those of the slow calls. In a tight
+// buffer, such a burst would otherwise advance by only one quota for each slow call of another partition.
 func (t *turns[R]) hasBacklog(p *partition[R]) bool {
 	hasManyUntried := p.turns.recordTime == 0 && p.queued > t.maxRecords
 	isQuickBurst := t.isMuchQuicker(p) && int64(p.queued)+p.lag() < int64(callTurnTime/p.turns.recordTime)

@@ -52,7 +52,8 @@ func (a *admission[R]) splitOverdue(backlogs []*partition[R]) (overdue, others [
 }
 
 // patienceOf returns how long p may be without records. Once fetched, it may still have to wait for a turn of each backlog.
-// In a long line some partition will have to yield anyway, so two kinds need not wait that long.
+// In a long line some partition will have to yield anyway, so two kinds need not wait that long. A newly assigned partition
+// waits only firstPatience, and one whose records are quick does not wait.
 func (a *admission[R]) patienceOf(p *partition[R], isLineLong bool) time.Duration {
 	patience := maxStandstill - a.turns.timeOfTurns(a.backlogs)
 	isNew := p.turns.recordTime == 0
