@@ -43,9 +43,12 @@ import (
 // calls.
 //
 // Hooks usually belong on the netclient. A hook in opts gets only the events of the members' clients,
-// where it replaces the netclient's hooks of the same type. Its OnNewClient and OnClientClosed methods
-// are called once, however many members there are. If the netclient has the same hook, the loop does
-// not call those two methods again.
+// where it replaces the netclient's hooks of the same Go type. Otherwise two tracers would both start a
+// span for each record.
+//
+// Hooks such as kprom register their metrics in OnNewClient, and can do so only once. The loop therefore
+// calls OnNewClient for the first member only, and OnClientClosed after the last member has stopped. If
+// the netclient has the same hook, the netclient makes those two calls instead.
 func ConsumerGroup(group string, topics []string, opts ...kgo.Opt) Source {
 	topics, opts = slices.Clone(topics), slices.Clone(opts)
 	return source{group: group, check: func(l *Loop) (runFunc, error) {

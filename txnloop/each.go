@@ -24,10 +24,11 @@ import (
 //     no lower [MaxRecords], and delay neither a rebalance nor a shutdown. The call also returns
 //     once the values that it has set in a state.Table take a quarter of [MaxBufferedBytes].
 //   - A failure does not undo earlier records. If the sixth record fails, the first five are
-//     committed, and only the sixth's output is dropped.
+//     committed. The loop drops only what handle produced or rejected for the sixth.
 //
 // If you wrap the result, all six records are retried, because the wrapper may have rolled back their
-// effects. The same happens if the call has used [Tx.Enlist].
+// effects. The same happens if the call has already begun its transaction, through [Tx.Enlist] or very
+// large output.
 func Each(handle func(ctx context.Context, tx *Tx, r *kgo.Record) error) Handler {
 	if handle == nil {
 		return nil

@@ -22,8 +22,12 @@ import (
 // [StopTimeout] has passed since Run's context was canceled, or the call can no longer be committed.
 //
 // The handler may get a record again even after it has returned nil, because the transaction can still
-// be aborted. Only what it writes with tx happens exactly once. Each call gets fresh copies of the
-// records, which it may change and keep. Their Recycle method does nothing, even with kgo.WithPools.
+// be aborted. Only what it writes with tx happens exactly once. The record's topic, partition and offset
+// are the same each time, so they can serve as an idempotency key for other effects.
+// [github.com/ktxn/ktxn/txnloop/txnlooptest.Replay] tests a repeated call.
+//
+// Each call gets fresh copies of the records, which it may change and keep. Their Recycle method does
+// nothing, even with kgo.WithPools.
 //
 // In a consumer group, the records of a partition arrive in order. With [Concurrency], only records
 // with the same key do. A probe is the one exception to that order: see [Tx.IsProbe].

@@ -49,12 +49,15 @@ type config struct {
 }
 
 // TransactionalIDs sets a prefix for the loop's transactional IDs, so that they match your ACLs. By
-// default, the IDs begin with the group's name, as in "billing/orders/3/0". The prefix "shop." makes
-// that "shop.billing/orders/3/0". It must be the same in every process.
+// default there is no prefix, and the IDs begin with the group's name, as in "billing/orders/3/0". The
+// prefix "shop." makes that "shop.billing/orders/3/0".
+//
+// The prefix must be the same in every process. Otherwise the others cannot find the open transaction of
+// a process that was killed, and consumers wait until that transaction times out.
 func TransactionalIDs(prefix string) Opt { return opt(func(c *config) { c.idPrefix = prefix }) }
 
-// Members sets how many group members the loop runs. The default is 1. With more, the handler is
-// called concurrently.
+// Members sets how many group members the loop runs in this process. The default is 1. With more, the
+// handler is called concurrently.
 func Members(n int) Opt { return opt(func(c *config) { c.members = n }) }
 
 // Concurrency sets how many handler calls each member runs at a time. With the default of 1, each call
@@ -67,14 +70,16 @@ func Members(n int) Opt { return opt(func(c *config) { c.members = n }) }
 // Without [CommitPastGaps], a slow or failing record delays the commit of everything after it in its
 // partition. Suppose offset 7 is unfinished, and 8 to 20 have other keys. They run, but their results
 // wait in memory. If the key of 7 is the partition's bottleneck, the loop lets the others get just a few
-// seconds ahead, so that it can still commit everything at a rebalance or shutdown. If 7 is failing, the others continue up to
-// [MaxBufferedBytes], and after a rebalance the partition's next owner repeats their calls.
+// seconds ahead, so that it can still commit everything at a rebalance or shutdown. If 7 is failing, the
+// others continue up to [MaxBufferedBytes], and after a rebalance the partition's next owner repeats their
+// calls.
 //
 // A concurrent call cannot use [Tx.Enlist]; Run fails if it does. If it produces more than 64 MiB and
 // more than MaxBufferedBytes, the call is repeated in a transaction of its own.
 func Concurrency(n int) Opt { return opt(func(c *config) { c.concurrency = n }) }
 
 // CommitPastGaps keeps a slow or failing key from delaying the results of other keys in its partition.
+// It is off by default.
 //
 // Suppose offset 7 is still running, and 8 to 20 have finished. A group stores one offset per
 // partition, so the results of 8 to 20 normally wait. Offset 7 is called a gap. With this option,
@@ -85,15 +90,21 @@ func Concurrency(n int) Opt { return opt(func(c *config) { c.concurrency = n }) 
 // [Concurrency], or in a share group.
 //
 // Other clients, and versions of ktxn that lack this option, ignore the metadata and would process
-// those records again. Upgrade all members of the group first, and then add the option.
+// those records again. Upgrade all members of the group first, and then add the option. Resetting the
+// group's offset erases the metadata, and so duplicates that output too. The [concurrency reference] has
+// the steps for switching a group, and the limit on the number of gaps.
+//
+// [concurrency reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/txnloop-concurrency.md#committing-past-gaps
 func CommitPastGaps() Opt { return opt(func(c *config) { c.commitsPastGaps = true }) }
 
 // MaxBufferedBytes limits the uncommitted input and output of each member. The default is 64 MiB. A
-// record counts as its key, value and headers plus 300 bytes.
+// record counts as its key, value and headers plus 300 bytes. A span that a tracer keeps in the record's
+// Context is not counted.
 //
-// Fetching stops at the limit, but the output of one running call may exceed it. Partitions that are
-// failing or have a backlog share at most three quarters of the limit, which leaves room for the
-// others to continue. Each partition can still hold at least two records.
+// Fetching stops at the limit, so however long an outage lasts, the backlog stays in Kafka. The output of
+// one running call may exceed the limit. Partitions that are failing or have a backlog share at most three
+// quarters of the limit, which leaves room for the others to continue. Each partition can still hold at
+// least two records, and its oldest record can always run.
 //
 // In a consumer group, the fetched records that wait for room take about as much again, plus one batch
 // per broker. The loop lowers kgo's fetch limits to keep them within that.
@@ -105,23 +116,42 @@ func MaxRecords(n int) Opt { return opt(func(c *config) { c.maxRecords = n }) }
 
 // BatchWait holds a call back until it has [MaxRecords] records, or its oldest record has waited for d
 // since the member fetched it. Use it if the handler prefers few large batches, as a bulk insert does. The
-// default is 0, which calls the handler with whatever has arrived. New rejects it with [Concurrency].
+// default is 0, which calls the handler with whatever has arrived: in a loop that keeps up, only a few
+// records. New rejects it with [Concurrency].
 //
-// In a consumer group, it also saves CPU time: while batches stay less than half full, the member fetches less
-// often. The first burst after a calm minute can therefore be fetched up to 30 ms later.
+// The records of a call may come from several partitions. The loop commits earlier calls before it waits,
+// so no transaction is open, and the wait counts toward no timeout. A record that is due for a retry, after
+// a failure, an abort or a postponement, does not wait for more records.
 //
-// No transaction is open during the wait, and it does not count toward [HandlerTimeout]. Retries do not
-// wait. The handler is called early when Run's context is canceled, a rebalance takes partitions from the
-// member, [MaxBufferedBytes] is reached, or a share group's lock is running out and cannot be renewed.
-// [Loop.Pause] starts no call, so the records then wait for Resume.
+// The handler is called early, with the records that are waiting, in these cases:
+//
+//   - Run's context is canceled, or a rebalance takes partitions from the member. The loop makes one call,
+//     and commits it.
+//   - [MaxBufferedBytes] is reached, or the partition of a waiting record is no longer fetched.
+//   - A share group's lock cannot be renewed, and only a quarter of it is left.
+//
+// After [Loop.Pause], the loop starts no call until Resume, not even at a stop. The time keeps running,
+// except for records that a share group's member releases and fetches again.
+//
+// In a consumer group, the option also saves CPU time: while batches stay less than half full, the member
+// fetches less often. The first burst after a calm minute can therefore be fetched up to 30 ms later.
+//
+// In a share group, the waiting records are locked, so other members cannot take them. Keep MaxRecords below
+// the brokers' group.share.partition.max.record.locks, or a call for one partition never fills. Once calls
+// take a second or more, a member waits only for as many records as it locks at a time: see [ShareGroup].
 func BatchWait(d time.Duration) Opt { return opt(func(c *config) { c.batchWait = d }) }
 
 // HandlerTimeout sets how long a handler call may run before its context is canceled. The default is
-// 30 s. If the call is still running 10 s later, a rebalance continues without the member, and a share
-// group's records are released. Concurrent calls that start within a millisecond may share a deadline.
+// 30 s. The loop reports a call that takes longer. If the call is still running 10 s later, a rebalance
+// continues without the member, and a share group's records are released. Another member may then process
+// the records, but only one member's output is committed. Concurrent calls that start within a
+// millisecond may share a deadline.
 //
-// The loop's transaction timeout is HandlerTimeout plus 10 s plus [CommitEvery], but at most 15
-// minutes.
+// The loop derives two of Kafka's timeouts from it:
+//
+//   - The transaction timeout is HandlerTimeout plus 10 s plus [CommitEvery], but at most 15 minutes.
+//   - The rebalance timeout is HandlerTimeout plus 10 s. With kgo.InstanceID, it is at least
+//     kgo.SessionTimeout plus 10 s.
 func HandlerTimeout(d time.Duration) Opt { return opt(func(c *config) { c.handlerTimeout = d }) }
 
 // CommitEvery sets how long the loop collects the results of handler calls before it commits them in
@@ -131,17 +161,18 @@ func HandlerTimeout(d time.Duration) Opt { return opt(func(c *config) { c.handle
 // With 0, each call gets its own transaction. With [Concurrency], however, a transaction still
 // includes all calls that have finished.
 //
-// A commit that changes a state.Table leaves a marker that restores must read. So each partition earns
-// one such commit per 100 ms, or per d if that is less, and can save up to a minute's. Under sustained
-// input on a partition, a record waits up to that interval longer. A rebalance, a shutdown, a retry or
-// a full buffer ends the wait.
+// With a state.Table, each commit that changes a value leaves a marker that restores must read. So that
+// restores stay short, the loop makes on average at most one such commit per 100 ms in each partition, or
+// one per d if that is less. Under sustained input on a partition, a record therefore waits up to that
+// interval longer. A smaller d shortens the wait, and makes restores longer. A short burst after a quiet
+// time does not wait, and a rebalance, a shutdown, a retry or a full buffer ends the wait.
 func CommitEvery(d time.Duration) Opt {
 	return opt(func(c *config) { c.commitEvery = min(d, time.Minute) })
 }
 
 // DeadLetters sets the topic for records that cannot be processed; it must exist. A dead letter is
 // the record as it was read, with Kafka Connect's headers (__connect.errors.*) for its origin and the
-// cause. Without the option, such a record ends Run.
+// cause. By default there is no such topic, and a record that cannot be processed ends Run.
 func DeadLetters(topic string) Opt {
 	return opt(func(c *config) {
 		c.deadLetters = topic
@@ -151,8 +182,8 @@ func DeadLetters(topic string) Opt {
 
 // DeadLetterDropped also dead-letters the records that a share group drops at its delivery limit
 // without any member noticing, for example because they kill the process. Every record then has either
-// output or a dead letter, exactly once. It requires [DeadLetters] and a claim log. A consumer group
-// drops nothing, and ignores the option.
+// output or a dead letter, exactly once. It is off by default, and requires [DeadLetters] and a claim
+// log. A consumer group drops nothing, and ignores the option.
 //
 // Each committed record has an entry in the claim log. Every few seconds, members look for offsets
 // that the group has passed but that have no entry. They read those records from the partition and
@@ -166,18 +197,22 @@ func DeadLetterDropped() Opt { return opt(func(c *config) { c.findsDropped = tru
 // record succeeds, as in a complete outage. A partial outage that outlasts RetryFor dead-letters good records.
 //
 // In a consumer group, a failing key waits only once. Suppose ten records have the key of a customer
-// whose endpoint is gone. The first is dead-lettered after RetryFor, and the other nine after only a
-// few attempts each. The key gets the full time again once one of its records succeeds, or its last
-// dead letter is older than RetryFor.
+// whose endpoint is gone. The first is dead-lettered after RetryFor. The other nine have been waiting
+// behind it, so each gets only about four attempts. A record with that key that arrives after the dead
+// letter gets a quarter of RetryFor. The key gets the full time again once one of its records succeeds, or
+// its last dead letter is older than RetryFor.
 func RetryFor(d time.Duration) Opt { return opt(func(c *config) { c.retryFor = d }) }
 
 // StopTimeout sets how long the handler may continue after the context of Run is done. The default
-// is 10 s.
+// is 10 s. The loop commits the calls that finish within that time, and nothing of the others.
 func StopTimeout(d time.Duration) Opt { return opt(func(c *config) { c.stopTimeout = d }) }
 
-// ProducerOpts sets options for [Tx.Produce], such as kgo.DefaultProduceTopic. New rejects
-// kgo.ManualFlushing, and every option that producer.New rejects. The default kgo.ProducerLinger is
-// 10 ms, which never delays a commit.
+// ProducerOpts sets kgo's options for [Tx.Produce], such as kgo.DefaultProduceTopic, the compression and
+// the partitioner. The defaults are those of producer.New, except that kgo.ProducerLinger is 10 ms, which
+// never delays a commit. New rejects kgo.ManualFlushing, and every option that producer.New rejects.
+//
+// The options apply to dead letters too. If you set kgo.ProducerBatchMaxBytes, leave room for the largest
+// input record plus 64 KiB, or its dead letter may be too large, which ends Run.
 func ProducerOpts(opts ...kgo.ProducerOpt) Opt {
 	opts = slices.Clone(opts)
 	return opt(func(c *config) { c.producerOpts = append(c.producerOpts, opts...) })

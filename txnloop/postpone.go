@@ -8,7 +8,8 @@ import (
 
 // Postpone has the loop call the handler for the record again after d. Return it, wrapped or not, for a
 // record that is not due yet. It is not a failure: it does not appear in the log, [HookFailure], [Stats]
-// or [Status.Err], and counts toward neither [RetryFor] nor [Tx.Attempt].
+// or [Status.Err], and counts toward neither [RetryFor] nor [Tx.Attempt]. It suggests no outage, and starts
+// no backoff for other records. The record still counts as lag, and [PartitionStatus.Postponed] shows it.
 //
 // In other respects it is like [RetryAfter]. The loop drops what the handler has produced for the record.
 // In a consumer group, the later records of the partition wait, or with [Concurrency] those of the key. A
@@ -17,6 +18,11 @@ import (
 // The loop waits at least 10 ms. If d is zero or negative, that doubles with each postponement up to a
 // second. After a rebalance or restart the handler gets the record immediately, so compute d from the
 // record, for example from its timestamp.
+//
+// [Each] and the inbox's handler stop at a postponed record, so copying a full call for them would be wasted.
+// After a postponement or a RetryAfter, their next call gets about four records of that partition, and
+// successful calls double that up to [MaxRecords]. Any other handler, including one that wraps Each, still
+// gets full calls.
 //
 // # Share groups
 //

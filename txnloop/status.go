@@ -12,11 +12,14 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
-// Status is the state of a loop, for readiness probes and dashboards.
+// Status is the state of a loop, for readiness probes and dashboards. It describes only its own process.
+// When another process is killed, this one stays ready and reports no error, although nobody processes the
+// dead member's partitions yet.
 type Status struct {
-	// Ready is true if every member has joined its group and reaches the cluster. A member of a share
-	// group joins with its first fetch, so if you pause such a loop before Run, it is not ready until
-	// Resume.
+	// Ready is true if every member has joined its group and reaches the cluster. It stays true while the
+	// handler fails or a table is being restored, and a member can be ready before it gets its partitions.
+	// A member of a share group joins with its first fetch, so if you pause such a loop before Run, it
+	// joins and becomes ready only after Resume.
 	Ready bool `json:"ready"`
 	// Paused is true between Pause and Resume.
 	Paused bool `json:"paused"`
@@ -27,7 +30,7 @@ type Status struct {
 	// record immediately, as a [*RecordError], and a problem with the cluster within 15 s. An open
 	// transaction in a consumer group's input shows once it has held back a partition for about 40 s.
 	// So does a postponed record that blocks a share group's partition: see [Postpone].
-	// After Run has returned, it is Run's error.
+	// Alert if an error persists. After Run has returned, Err is Run's error.
 	Err error `json:"err"`
 	// Stuck is true while a call of the handler is still running 10 s after [HandlerTimeout] canceled
 	// its context. The loop cannot end such a call, so use this for a liveness probe. A call that has
@@ -69,7 +72,7 @@ type PartitionStatus struct {
 	// Backlogged is true while the partition is not fetched, because its waiting records take up its share
 	// of [MaxBufferedBytes]. A hot key, a failing record or a plain backlog can cause that.
 	Backlogged bool `json:"backlogged,omitzero"`
-	// Table is nil unless the loop has a state.Table.
+	// Table is nil unless the loop has a state.Table. The JSON omits it then.
 	Table *TableStatus `json:"table,omitzero"`
 }
 
@@ -77,16 +80,18 @@ type PartitionStatus struct {
 type TableStatus struct {
 	// Restoring is true until the member has read the values from the changelog. The partition has no calls meanwhile.
 	Restoring bool `json:"restoring"`
-	// Remaining is the number of the changelog's offsets that the restore has yet to read.
+	// Remaining is the number of the changelog's offsets that the restore has yet to read. It is also 0 until the restore
+	// has found the changelog's end.
 	Remaining int64 `json:"remaining"`
 	// Keys is the number of committed values in memory, and Bytes is the total size of those keys and values.
 	Keys  int   `json:"keys"`
 	Bytes int64 `json:"bytes"`
 }
 
-// Pause stops the loop from starting calls, until Resume. Running calls finish and are committed, and
-// heartbeats and lock renewal continue, so the members keep their partitions. The pause does not count
-// toward [RetryFor]. Pause does not block, and may be called before Run or from the handler.
+// Pause stops the loop from starting calls until Resume, for example during a database migration. Running
+// calls finish and are committed, and heartbeats and lock renewal continue, so the members keep their
+// partitions. The pause does not count toward [RetryFor], and a failing record stays in [Status] until it
+// is retried. Pause does not block, and may be called before Run or from the handler.
 //
 // In a [ShareGroup], a pause that has lasted 2 s releases the records that are in their first delivery
 // and have not run, so that other members can process them. All other records stay locked.

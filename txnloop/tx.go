@@ -20,7 +20,8 @@ import (
 )
 
 // Tx is the transaction, as one call of the handler sees it. It is safe for concurrent use. Once the
-// handler has returned, the methods that write have no effect and report [ErrTxDone].
+// handler has returned, the methods that write have no effect and report [ErrTxDone], so wait for your
+// goroutines before you return.
 type Tx struct {
 	backDoor
 
@@ -98,9 +99,12 @@ func (t *Tx) IsProbe() bool { return t.isProbe }
 // dead-letters every record, which [RetryFor] would not.
 //
 // An error counts if r was the only record of the call, or if it names r, as [Each] and a [*RecordError] do.
-// It may be [Retriable]. A batch handler should name the record: the loop never splits a batch that returns
-// [RetryAfter], so Attempt would stay at 1. Aborted transactions, probes and postponements do not count. The
-// count is in the member's memory, so it starts again at 1 in another member or after a restart.
+// It may be [Retriable], or a panic. A batch handler should name the record: the loop never splits a batch
+// that returns [RetryAfter], so Attempt would stay at 1. Output that no broker accepts counts too, if its
+// transaction has only r. Other aborted transactions, probes and postponements do not count.
+//
+// The count is in the member's memory. It starts again at 1 after a restart, when the partition is assigned
+// anew, or when a share group delivers the record to another member.
 //
 // r is one of the handler's records, or a copy with its topic, partition and offset. For any other record,
 // Attempt returns 1.
@@ -122,11 +126,14 @@ func (t *Tx) Attempt(r *kgo.Record) int {
 
 // Produce writes r in the transaction. If r cannot be written, nothing of the call is committed, so
 // promise may be nil. Produce copies r, so you may reuse its bytes immediately. If there is a promise, it
-// gets r itself with its partition and offset set, so leave the fields of r alone until then.
+// gets r itself with its partition and offset set, so leave the fields of r alone until then. Its Key and
+// Value still point into your buffer.
 //
 // The loop holds the records in memory until it commits the call, so that no transaction is open while
-// the handler works. The handler must therefore not wait for a promise. A promise without an error
-// means that r is written, not that it is committed.
+// the handler works. Even a call that takes minutes therefore does not block the consumers of the output.
+// The handler must not wait for a promise, because the promise runs only after the handler has returned.
+// A promise without an error means that r is written, not that it is committed. If the call fails, the
+// promises of its held records get kgo.ErrAborting. So do those of a stuck call, when it finally returns.
 //
 // Produce can block in two cases. If a call's output exceeds both 64 MiB and [MaxBufferedBytes], the
 // loop writes it during the call, and Produce may wait for those writes. With [Concurrency], Produce
@@ -258,6 +265,7 @@ func (t *Tx) reject(r *kgo.Record, cause error) (inTime bool) {
 //  2. What the call produces after Enlist is held in memory, so it follows whatever the participant
 //     writes during the call.
 //  3. All output is written before the participant's Flush is called.
+//  4. The call's output is written before any output of the next call.
 //
 // If Flush fails, the loop repeats the transaction until it succeeds, and dead-letters no record for
 // that failure.
