@@ -2,6 +2,7 @@ package doctest_test
 
 import (
 	"context"
+	"net"
 	"slices"
 	"strconv"
 	"sync"
@@ -11,14 +12,17 @@ import (
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
 
-func readyAfterFirstRestores() func(txnloop.Status) bool {
+func readyAfterFirstRestores(rebalanceTime time.Duration) func(txnloop.Status) bool {
 	var (
 		mu          sync.Mutex
 		joinedAt    time.Time
@@ -34,7 +38,7 @@ func readyAfterFirstRestores() func(txnloop.Status) bool {
 		if joinedAt.IsZero() {
 			joinedAt = time.Now()
 		}
-		isRebalanceOver := time.Since(joinedAt) >= time.Minute
+		isRebalanceOver := time.Since(joinedAt) >= rebalanceTime
 		if isRebalanceOver && !slices.ContainsFunc(s.Partitions, isRestoring) {
 			hasRestored = true
 		}
@@ -60,7 +64,10 @@ type pod struct {
 }
 
 func (s *tally) startPod(consumerOpts ...kgo.Opt) *pod {
-	loop := s.loop(s.table(), consumerOpts...)
+	return s.startPodOf(s.loop(s.table(), consumerOpts...), time.Minute)
+}
+
+func (s *tally) startPodOf(loop *txnloop.Loop, rebalanceTime time.Duration) *pod {
 	ctx, cancel := context.WithCancel(s.t.Context())
 	var running sync.WaitGroup
 	running.Go(func() { assert.NoError(s.t, loop.Run(ctx)) })
@@ -69,7 +76,7 @@ func (s *tally) startPod(consumerOpts ...kgo.Opt) *pod {
 		running.Wait()
 	}
 	s.t.Cleanup(stop)
-	return &pod{loop, readyAfterFirstRestores(), stop}
+	return &pod{loop, readyAfterFirstRestores(rebalanceTime), stop}
 }
 
 func (p *pod) isReady() bool { return p.isGood(p.loop.Status()) }
@@ -198,4 +205,80 @@ func TestAnIdlePodBecomesReadyAndStaysReadyWhenItTakesOver(t *testing.T) {
 		idle.stop()
 		require.False(t, idle.isReady(), "the probe still follows Ready")
 	}, txntest.SeedTopics(1, "clicks"))
+}
+
+// HandlerTimeout is raised by 90 s, and the old pod needs nearly all of it before it hands over a partition.
+func TestTheProbeWaitsLongEnoughOnlyIfItsTimeGrowsWithHandlerTimeout(t *testing.T) {
+	const raisedBy = 90 * time.Second
+	for rebalanceTime, isReadyTooEarly := range map[time.Duration]bool{time.Minute: true, time.Minute + raisedBy: false} {
+		withCluster(t, func(t *testing.T, e *env) {
+			s := newTally(e)
+			start := func() *pod {
+				loop, err := txnloop.New(e.nc, txnloop.ConsumerGroup(s.group, []string{s.input}),
+					func(context.Context, *txnloop.Tx, []*kgo.Record) error {
+						time.Sleep(28*time.Second + raisedBy) // the bubble's clock
+						return nil
+					}, s.table().Opt(), txnloop.HandlerTimeout(30*time.Second+raisedBy), txnloop.BatchWait(100*time.Millisecond))
+				require.NoError(t, err)
+				return s.startPodOf(loop, rebalanceTime)
+			}
+			old := start()
+			time.Sleep(10 * time.Second) // the bubble's clock
+			release := s.holdRestores(2)
+			defer release()
+			s.put(&kgo.Record{Topic: s.input, Partition: 0}, &kgo.Record{Topic: s.input, Partition: 1})
+			time.Sleep(time.Second) // the bubble's clock
+			require.Equal(t, 1, old.loop.Status().Running)
+
+			next := start()
+			require.Equal(t, isReadyTooEarly, next.becomesReady(3*time.Minute))
+			time.Sleep(raisedBy) // the bubble's clock
+			require.Equal(t, 1, restoringIn(next))
+		}, txntest.SeedTopics(2, "clicks"))
+	}
+}
+
+// The pod is cut off during a commit, and its replacement has another prefix.
+func TestAShortTransactionTimeoutFreesTheConsumersOfACrashedPod(t *testing.T) {
+	short := publisher.SessionOpts(txnsession.TransactionTimeout(10 * time.Second))
+	for name, c := range map[string]struct {
+		opts []publisher.Opt
+		want []string
+	}{
+		"10 s":    {opts: []publisher.Opt{short}, want: []string{"later"}},
+		"default": {},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, e *env) {
+				cl, err := kgo.NewClient(e.cluster.Opts()...)
+				require.NoError(t, err)
+				defer cl.Close()
+				network := faultnet.New(faultnet.WithDialer(cl.OptValue(kgo.Dialer).(func(context.Context, string, string) (net.Conn, error))))
+				defer network.Close()
+				nc, err := e.cluster.NewClient(kgo.Dialer(network.Dial))
+				require.NoError(t, err)
+				defer nc.Close()
+				crashed, err := publisher.New(nc, "pod-a", c.opts...)
+				require.NoError(t, err)
+				defer crashed.Close(e.timeout(time.Second))
+				require.NoError(t, crashed.Initialize(t.Context()))
+
+				commit := network.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.CutBefore, Times: faultnet.Forever})
+				go crashed.Publish(e.timeout(time.Second), &kgo.Record{Topic: "orders", Value: []byte("open")})
+				require.NoError(t, commit.WaitHits(t.Context(), 1))
+				network.DownAll()
+				e.write("later")
+				time.Sleep(21 * time.Second) // the bubble's clock
+
+				consumer, err := kgo.NewClient(append(e.cluster.Opts(), kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)
+				require.NoError(t, err)
+				defer consumer.Close()
+				var got []string
+				for r := range consumer.PollFetches(e.timeout(time.Second)).RecordsAll() {
+					got = append(got, string(r.Value))
+				}
+				require.Equal(t, c.want, got)
+			})
+		})
+	}
 }
