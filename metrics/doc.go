@@ -15,7 +15,8 @@
 //
 // [Descs] describes the metrics, so that an exporter can declare them. [Collector.Gather] returns the
 // counters and gauges, and the function that you pass to [New] gets each observation of a histogram.
-// The [metrics reference] lists them all. No metric has a label for the transactional ID.
+// The [metrics reference] lists them all. No label holds a transactional ID, except that a relay's name
+// is also its transactional ID.
 //
 // # When a series exists
 //
@@ -23,6 +24,7 @@
 //   - The series of a pool or a publisher exist from a successful Initialize until it is closed.
 //   - The series of a group's topic or partition exist while it is assigned.
 //   - The time of the last commit appears after the first commit.
+//   - The histogram of a handler's duration appears with the first call, and remains after Run returns.
 //   - Only the most recently active relay reports the outbox's backlog and failed rows.
 //
 // Counters start at 0, so that their first increase is visible. The exceptions are series with an

@@ -11,6 +11,7 @@
 //   - markerloss describes the markers that txntest has lost
 //   - readback reads records and offsets back
 //   - child runs the current program in a process that can be killed or frozen
+//   - pagetable keeps a generated table in a page of the manual up to date
 //   - mutant breaks one rule of the library at a time, to show that a test notices
 //
 // The embedded cluster is in the package txntest, because users test with it too.

@@ -12,10 +12,10 @@
 //
 // # Spans
 //
-// Each transaction of a session, pool, loop, sink or relay becomes a client span from its beginning
-// to its outcome. If all of the transaction's input comes from one topic, such as orders, the span is
-// named "transaction orders". A transaction without input is named after its output topic in the same
-// way. In all other cases, the name is "transaction".
+// Each transaction of a session, pool, publisher, loop, sink or relay becomes a client span from its
+// beginning to its outcome. If all of the transaction's input comes from one topic, such as orders, the
+// span is named "transaction orders". A transaction without input is named after its output topic in
+// the same way. In all other cases, the name is "transaction".
 //
 // A transaction holds the records of many traces, so its span is the root of a trace of its own. It
 // links to the sampled spans of up to 64 consumed and 64 produced records. Without kotel, a produced
@@ -27,8 +27,8 @@
 //   - ktxn.transaction.outcome: committed, aborted, empty, unknown, or prepared if the session was
 //     closed and has left the transaction to another process
 //
-// The span's status is an error if the transaction has failed or its outcome is unknown, but not if
-// the application has chosen to abort it.
+// The span's status is an error that gives the cause if the transaction has failed or its outcome is
+// unknown. It is no error if the application has chosen to abort the transaction.
 //
 // # Outbox
 //

@@ -98,7 +98,11 @@ func (rs Readers) Except(name string) (others []string) {
 //
 // A letter may have only a connector.name. That is a loop's group, while the group of a connector or sink is
 // connect-NAME by default. But a sink named billing may use any share group, beside an unrelated group billing.
-// So a name counts only if no other reader of the source could have written the letter.
+// So a name counts only if no other reader of the source could have written the letter:
+//
+//   - A letter from Kafka Connect belongs to connect-NAME.
+//   - A letter from a ktxn loop or sink belongs to NAME or connect-NAME, whichever reads the source. Its group is
+//     unknown if both do, or if some other share group reads the source.
 func (gs *Groups) OwnerOf(l Letter) (owner string) {
 	if l.Group != "" || gs.MayBeHidden || gs.Err != nil {
 		return l.Group

@@ -130,7 +130,12 @@ func (p *Placement) AddSample(ctx context.Context, tc *transport.Client, topic s
 	}
 }
 
-// Growth returns what the keys so far show.
+// Growth returns what the keys so far show. It looks for keys whose partition fits only a smaller partition count.
+//
+//   - If there are enough such keys to rule out a coincidence, the topic has grown, and the replay stops.
+//   - If the keys could be a coincidence, the result is MaybeGrown, and the replay only warns.
+//   - The result is also MaybeGrown if the topic's last partition has records older than the misplaced ones. All
+//     partitions existed at that time, so a writer must have chosen the partition itself.
 func (p *Placement) Growth() Growth {
 	const unlikely = 0.001
 	const movedPerStray = 10 // so that a record from another client does not hide the growth

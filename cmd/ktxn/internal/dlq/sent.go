@@ -15,6 +15,9 @@ const maxSent = 1_000_000
 // Sent remembers which records one replay sends for which groups. A group that rejects a record twice, as after
 // a rewind, writes two dead letters, and would process both copies. The zero value is ready for use.
 //
+// A letter is a repeat only if both letters name their group, go to the same group, and agree in source topic,
+// partition, offset, timestamp, key and value.
+//
 // A repeat is sent all the same if it follows an older value of its key. Suppose that a group rejects a key's second
 // value, is rewound, and then rejects both. Without the repeat, the replay would end with the first value.
 //

@@ -111,7 +111,15 @@ func (cs *Copies) see(records []*kgo.Record, _ int64) error {
 
 // assess decides whether a copy is stranded, and sets its Doubt if the group's progress does not prove that.
 // It needs proof only for the latest copy. The earlier ones had theirs when they were sent again, and their
-// groups may have been deleted since.
+// groups may have been deleted since. Whether the letter is sent again depends on the copy's group:
+//
+//   - It has members that read the topic: the letter is left for that group.
+//   - It has moved past the copy: the letter is not sent.
+//   - It is a consumer group whose offset is at or before the copy: the letter is sent, unless the group has
+//     committed the copy past a gap.
+//   - It is a share group with claims in ktxn-claims, all of them before the copy: the letter is sent.
+//   - It is any other share group, whose start offset proves nothing about later records: the replay only warns.
+//   - It has no offset in the partition, or unreadable offset metadata: the replay only warns.
 func (cs *Copies) assess(c *Copy) {
 	for _, d := range c.history {
 		if cs.readers.isReading(d.group) || cs.progress[d.group][c.Partition].hasConsumed(d.offset) {
