@@ -33,7 +33,13 @@ func (k *hangKit) writeOrphan(partition int32) {
 // writeUnregistered appends a transactional record of which no coordinator knows, like a delayed write.
 func (k *hangKit) writeUnregistered(cl *kgo.Client, id int64, epoch int16, partition int32) {
 	k.t.Helper()
-	record := kmsg.Record{Value: []byte("unregistered")}
+	k.writeAs(cl, "unregistered", id, epoch, partition)
+}
+
+// writeAs appends a producer's first transactional record to a partition. Its value is the transactional ID.
+func (k *hangKit) writeAs(cl *kgo.Client, transactionalID string, id int64, epoch int16, partition int32) {
+	k.t.Helper()
+	record := kmsg.Record{Value: []byte(transactionalID)}
 	record.Length = int32(len(record.AppendTo(nil)) - 1)
 	batch := kmsg.RecordBatch{
 		PartitionLeaderEpoch: -1, Magic: 2, Attributes: 0x10, FirstTimestamp: k.stamp.UnixMilli(), MaxTimestamp: k.stamp.UnixMilli(),
@@ -42,7 +48,7 @@ func (k *hangKit) writeUnregistered(cl *kgo.Client, id int64, epoch int16, parti
 	raw := batch.AppendTo(nil)
 	batch.Length, batch.CRC = int32(len(raw)-12), int32(crc32.Checksum(raw[21:], crc32.MakeTable(crc32.Castagnoli)))
 	req := kmsg.NewPtrProduceRequest()
-	req.TransactionID, req.Acks, req.TimeoutMillis = new("unregistered"), -1, 30_000
+	req.TransactionID, req.Acks, req.TimeoutMillis = &transactionalID, -1, 30_000
 	req.Topics = []kmsg.ProduceRequestTopic{{Topic: k.topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: partition, Records: batch.AppendTo(nil)}}}}
 	metadata, err := kadm.NewClient(cl).Metadata(k.t.Context(), k.topic)
 	require.NoError(k.t, err)
