@@ -27,7 +27,7 @@ func TestEverySnippetIsRun(t *testing.T) {
 		"e2e/databases/snippets", "e2e/databases/snippets/shop", "e2e/databases/snippets/testdata/ent", "cmd/ktxn-aws",
 		"examples/recipes/ratelimit", "examples/recipes/schemaregistry", "examples/recipes/retrytopic",
 		"examples/recipes/runningtotal", "examples/recipes/testingoutbox", "examples/recipes/fromsarama",
-		"examples/recipes/join", "examples/recipes/window",
+		"examples/recipes/join", "examples/recipes/window", "examples/recipes/timeout", "examples/recipes/consumergroup",
 	} {
 		sources = append(sources, testedCode(t, readGoFiles(t, filepath.Join(root, dir))...))
 	}
