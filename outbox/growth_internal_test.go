@@ -20,23 +20,37 @@ func sendFullBatch(s *sizer, rowSize int, took time.Duration) int {
 }
 
 func TestBatchGrowsAsFarAsTimeAndBytesAllow(t *testing.T) {
+	const (
+		usual, most = 5000, 20_000 // the default limits, in rows
+		batchBytes  = 16 << 20     // the default of BatchBytes
+
+		// The relay reads ahead only during a batch of up to a quarter of batchBytes. If a usual batch is that
+		// small, a grown one may fill 95% of the quarter.
+		readAheadRoom = batchBytes / 4 * 95 / 100
+		// Any batch may fill 80% of batchBytes, where each row counts as one byte more than its size.
+		batchRoom = batchBytes * 80 / 100
+	)
 	for name, c := range map[string]struct {
 		opts    []RelayOpt
 		rowSize int
 		took    time.Duration
 		want    int
 	}{
-		"fast":             {nil, 100, fastBatch, 20_000},
-		"slower":           {nil, 100, 250 * time.Millisecond, 10_000},
-		"slow":             {nil, 100, time.Second, 5000},
-		"short timeout":    {[]RelayOpt{Timeout(time.Second)}, 100, 250 * time.Millisecond, 5000},
-		"explicit size":    {[]RelayOpt{BatchSize(5000)}, 100, fastBatch, 5000},
-		"read ahead":       {nil, 500, fastBatch, 7969},
-		"never read ahead": {nil, 999, fastBatch, 13_421},
-		"large rows":       {nil, 9999, fastBatch, 1342},
+		"fast": {nil, 100, fastBatch, most},
+		// A batch may take half a second, or a quarter of Timeout if that is less.
+		"slower":        {nil, 100, grownBatchTime / 2, 2 * usual},
+		"slow":          {nil, 100, 2 * grownBatchTime, usual},
+		"short timeout": {[]RelayOpt{Timeout(time.Second)}, 100, time.Second / 4, usual},
+		"explicit size": {[]RelayOpt{BatchSize(usual)}, 100, fastBatch, usual},
+		// A usual batch has 2.5 MB, which is within the quarter.
+		"read ahead": {nil, 500, fastBatch, readAheadRoom / 500},
+		// A usual batch has 5 MB, so growth has no read-ahead to preserve.
+		"never read ahead": {nil, 999, fastBatch, batchRoom / (999 + 1)},
+		// Even a usual batch, of 50 MB, is too large.
+		"large rows": {nil, 9999, fastBatch, batchRoom / (9999 + 1)},
 	} {
 		s := sizerWith(t, c.opts...)
-		require.Equal(t, 5000, s.next(), name)
+		require.Equal(t, usual, s.next(), name)
 		require.Equal(t, c.want, sendFullBatch(&s, c.rowSize, c.took), name)
 	}
 }

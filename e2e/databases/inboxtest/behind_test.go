@@ -132,7 +132,7 @@ func TestLaggingReadOnlyDatabaseProvesNoLoss(t *testing.T) {
 func TestLossOfAllMarksAboveTheFloorIsNoticed(t *testing.T) {
 	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
 		k.processNew(5)
-		k.age(48, 5)
+		k.expireMarksBelow(5)
 		require.Equal(k, 5, k.trim())
 		k.processNew(1)
 		k.exec("DELETE FROM inbox WHERE created > (SELECT oldest FROM (SELECT min(created) AS oldest FROM inbox) m)")
@@ -231,12 +231,12 @@ var healthyProcedures = map[string]func(*loopKit) int{
 		return 0
 	},
 	"trim all": func(k *loopKit) int {
-		k.age(48, 20)
+		k.expireMarksBelow(20)
 		require.Equal(k, 10, k.trim())
 		return 0
 	},
 	"earlier release trims around a renewed mark": func(k *loopKit) int {
-		k.age(-1, 20)
+		k.ageMarksBelow(20, -time.Hour)
 		k.exec("DELETE FROM inbox WHERE inbox.offset <> 12")
 		return 0
 	},
@@ -261,7 +261,7 @@ func TestChecksDoNotStopAHealthyService(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			onLoop(t, dbtest.Kinds(), func(k *loopKit) {
 				k.processNew(20)
-				k.age(48, 10)
+				k.expireMarksBelow(10)
 				require.Equal(k, 10, k.trim())
 				left := procedure(k)
 				k.produce(5)
@@ -320,7 +320,7 @@ func TestChecksAndTrimmingTakeNoPredicateLocks(t *testing.T) {
 		require.NoError(k, apply(k.Context(), open, records(0)[0]))
 		for range 2 {
 			k.processNew(50, txnloop.Concurrency(4), txnloop.CommitPastGaps())
-			k.age(48, k.produced)
+			k.expireMarksBelow(k.produced)
 			require.Equal(k, 50, k.trim())
 		}
 		require.Empty(k, k.failed("40001"))

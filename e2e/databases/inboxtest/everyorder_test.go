@@ -277,7 +277,7 @@ func (s *story) rewindTo(offset int64) {
 
 func (s *story) trimAll() {
 	s.Logf("the marks are trimmed")
-	s.age(48, int(s.groupOffset()))
+	s.expireMarksBelow(int(s.groupOffset()))
 	s.trim()
 	maps.Copy(s.trimmed, s.rejected)
 }

@@ -2,6 +2,7 @@ package inboxtest_test
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -17,23 +18,27 @@ import (
 	"github.com/ktxn/ktxn/outbox"
 )
 
+// Trimming leaves one row in a partition, its floor, at the offset after the last mark that it has deleted. A record
+// below the floor may have taken effect, but no mark says so any longer.
+
 func TestRecordBelowTheFloorEndsRun(t *testing.T) {
+	const total, floor = 20, 12
 	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
 		h := k.handler(apply)
-		k.produce(20)
-		k.process(20, h)
-		k.age(48, 12)
-		require.Equal(k, 12, k.trim())
+		k.produce(total)
+		k.process(total, h)
+		k.expireMarksBelow(floor)
+		require.Equal(k, floor, k.trim())
 
-		k.commitOffset(0, 11)
+		k.commitOffset(0, floor-1)
 		require.ErrorIs(k, k.start(h).outcome(1), inbox.ErrTrimmed)
 		_, err := kadm.NewClient(k.raw).DeleteGroup(k.Context(), k.group) // as if its offsets had expired
 		require.NoError(k, err)
-		require.ErrorContains(k, k.start(k.execOnly(apply)).outcome(1), "reset this partition to offset 12 or later")
+		require.ErrorContains(k, k.start(k.execOnly(apply)).outcome(1), fmt.Sprintf("reset this partition to offset %d or later", floor))
 
-		k.commitOffset(0, 12)
-		k.process(8, h)
-		require.Equal(k, upTo(20), k.effects())
+		k.commitOffset(0, floor)
+		k.process(total-floor, h)
+		require.Equal(k, upTo(total), k.effects())
 	})
 }
 
@@ -41,28 +46,32 @@ func TestShareGroupStopsBelowTheFloor(t *testing.T) {
 	on(t, sqlite, func(base *kit) {
 		k := base.withCluster(1, true)
 		k.processNew(5)
-		k.age(48, 5)
+		k.expireMarksBelow(5)
 		require.Equal(k, 5, k.trim())
+		// A new share group starts at offset 0. With the old group's floor, it is like the old group after a rewind.
 		k.group = "rewound"
 		k.exec(`UPDATE inbox SET "group" = 'rewound'`)
 		k.connect(k.opts)
 		k.configure()
 		require.ErrorIs(k, k.start(k.handler(apply)).outcome(1), inbox.ErrTrimmed)
-		k.recreateTopic()
+		k.recreateTopic() // the floor does not apply to the new topic
 		k.processNew(3)
 	})
 }
 
 func TestRecreatedTopicGetsItsOwnFloor(t *testing.T) {
+	const recordsPerTopic, oldFloor = 10, 3
 	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
-		k.processNew(10)
-		k.age(48, 3)
-		require.Equal(k, 3, k.trim())
+		k.processNew(recordsPerTopic)
+		k.expireMarksBelow(oldFloor)
+		require.Equal(k, oldFloor, k.trim())
 		k.recreateTopic()
-		k.processNew(10)
-		k.age(48, 10)
-		require.Equal(k, floorRow+7+10, k.trim())
-		require.Equal(k, []int{10}, k.ints("SELECT inbox.offset FROM inbox"))
+		k.processNew(recordsPerTopic) // from offset 0, which is below the old topic's floor
+
+		k.expireMarksBelow(recordsPerTopic)
+		const rowsOfOldTopic = floorRow + recordsPerTopic - oldFloor // its floor, and the marks from there on
+		require.Equal(k, rowsOfOldTopic+recordsPerTopic, k.trim(), "the rows of both topics")
+		require.Equal(k, []int{recordsPerTopic}, k.ints("SELECT inbox.offset FROM inbox"), "only the new topic's floor remains")
 	})
 }
 
@@ -92,7 +101,7 @@ func TestChecksAndTrimmingWorkWithPgxAndABeginThatQueries(t *testing.T) {
 					return tx, outbox.Pgx(ctx, tx), err
 				}, func(context.Context, pgx.Tx, *kgo.Record) error { return nil }))
 				require.NoError(k, loop.feed(20))
-				k.age(48, 10)
+				k.expireMarksBelow(10)
 				k.await("the marks to be trimmed", func() bool { return k.marks() == 10+floorRow })
 				k.loseFrom(15)
 				require.ErrorContains(k, loop.feed(1), "to offset 15 ")

@@ -125,7 +125,7 @@ func TestOriginalBelowTheFloorGetsNoMark(t *testing.T) {
 	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
 		originals := k.produce(20)
 		k.process(20, k.handler(failing(inbox.Reject(errBad), 3, 15)))
-		k.age(48, 12)
+		k.expireMarksBelow(12)
 		require.Equal(k, 11, k.trim())
 		k.replay(originals[3])
 		k.replay(originals[15])

@@ -50,7 +50,7 @@ func TestRestoredMarksAreCheckedBeforeTheyAreTrimmed(t *testing.T) {
 		}})
 		k.await("a pass", isWaiting.Load)
 		k.exec("DELETE FROM inbox WHERE inbox.offset = 2 OR inbox.offset >= 5")
-		k.age(48, 5)
+		k.expireMarksBelow(5)
 		close(restored)
 		require.ErrorContains(k, loop.outcome(11), "to offset 0 ")
 	})

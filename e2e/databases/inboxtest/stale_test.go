@@ -78,7 +78,7 @@ func TestFrozenMemberNeitherStopsNorRepeatsTrimmedRecords(t *testing.T) {
 func TestApplicationThatStartsBelowTheFloorEndsRun(t *testing.T) {
 	onLoop(t, sqlite, func(k *loopKit) {
 		k.processNew(5)
-		k.age(48, 5)
+		k.expireMarksBelow(5)
 		require.Equal(k, 5, k.trim())
 		k.groupOpts = []kgo.Opt{kgo.AdjustFetchOffsetsFn(func(_ context.Context, at map[string]map[int32]kgo.Offset) (map[string]map[int32]kgo.Offset, error) {
 			at[k.in][0] = kgo.NewOffset().At(2)

@@ -31,13 +31,17 @@ const floorRow = 1
 
 func ignore(context.Context, *sql.Tx, *kgo.Record) error { return nil }
 
-// age makes the marks below an offset that many hours old.
-func (k *kit) age(hours, below int) {
-	created, zone := time.Now().UTC().Add(-time.Duration(hours)*time.Hour).Format(time.DateTime), ""
+// expireMarksBelow makes the marks below an offset older than the default KeepFor of a day, so that trimming may
+// delete them.
+func (k *kit) expireMarksBelow(offset int) { k.ageMarksBelow(offset, 48*time.Hour) }
+
+// ageMarksBelow sets the age of the rows below an offset.
+func (k *kit) ageMarksBelow(offset int, age time.Duration) {
+	created, zone := time.Now().UTC().Add(-age).Format(time.DateTime), ""
 	if k.d.Kind == dbtest.Postgres {
 		zone = "Z"
 	}
-	k.exec(fmt.Sprintf(`UPDATE inbox SET created = '%s%s' WHERE inbox.offset < %d`, created, zone, below))
+	k.exec(fmt.Sprintf(`UPDATE inbox SET created = '%s%s' WHERE inbox.offset < %d`, created, zone, offset))
 }
 
 func (k *loopKit) commitOffset(partition int32, offset int64) {
@@ -46,6 +50,7 @@ func (k *loopKit) commitOffset(partition int32, offset int64) {
 	require.NoError(k, kadm.NewClient(k.raw).CommitAllOffsets(k.Context(), k.group, offsets))
 }
 
+// trim returns the number of rows that it has deleted.
 func (k *loopKit) trim() int {
 	k.Helper()
 	n, err := k.box.Trim(k.Context(), k.db, k.nc)
@@ -59,8 +64,8 @@ func TestTrimDeletesOnlyOldMarksBelowTheGroupsOffset(t *testing.T) {
 		k.call(ignore, append(records(upTo(2600)...), &kgo.Record{Topic: k.in, Partition: 1}, &kgo.Record{Topic: "deleted"})...)
 		_, err := txnlooptest.Call(k.Context(), inbox.Handler(inbox.New(k.d.Dialect(), "other"), inbox.SQL(k.db), ignore), records(0)...)
 		require.NoError(k, err)
-		k.age(23, 2600)
-		k.age(25, 2300)
+		k.ageMarksBelow(2600, 23*time.Hour)
+		k.ageMarksBelow(2300, 25*time.Hour)
 		require.Zero(k, k.trim(), "the group has no offsets")
 
 		k.commitOffset(0, 2100)
@@ -306,7 +311,7 @@ func TestRedeliveryRenewsMarks(t *testing.T) {
 	onEach(t, func(base *kit) {
 		k := base.withCluster(1, false)
 		k.call(apply, records(upTo(6)...)...)
-		k.age(48, 6)
+		k.expireMarksBelow(6)
 		k.call(apply, records(2, 3, 4)...)
 		k.commitOffset(0, 6)
 		require.Equal(k, 2, k.trim(), "trimming stops at the first renewed mark")
