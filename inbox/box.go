@@ -79,7 +79,8 @@ func IdleTimeout(d time.Duration) Opt {
 // slower, but at InnoDB's default level a record would otherwise miss what others have committed since the
 // batch's first plain SELECT. A function that locks a row and then counts others could sell a seat twice.
 //
-// The option is safe if your function only writes, or reads only with FOR UPDATE or FOR SHARE.
+// The option is safe if your function only writes, or reads only with FOR UPDATE or FOR SHARE, which MariaDB
+// calls LOCK IN SHARE MODE.
 func BatchAtAnyIsolation() Opt { return opt(func(c *config) { c.batchesAtAnyIsolation = true }) }
 
 const (

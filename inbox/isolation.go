@@ -23,6 +23,8 @@ import (
 //
 // A transaction's level can differ from the session's, and the tables that show it need privileges and may be out of date.
 // So the inbox runs a trial: does one of Begin's transactions see a row that another commits after its first SELECT?
+// The trial needs two connections. It gets two seconds, and at most half of the time that the handler call has left. If it
+// fails, as at SERIALIZABLE or with a pool of one connection, the inbox does not batch, and tries again after a minute.
 
 // isolation is what a handler knows of its transactions' level. Its zero value is ready for use.
 type isolation struct {

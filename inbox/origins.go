@@ -27,6 +27,15 @@ import (
 //
 // The copy keeps its own mark, which rule 12 in lastmark.go and earlier releases look for. An original below the
 // floor gets none: the group cannot return to it, and no marks may precede a floor.
+//
+// The original's mark is inserted only when the copy is applied, so trimming stops at the original's offset for another
+// KeepFor.
+//
+// A mark's hash includes the timestamp, so a copy matches its original only if the dead letter had the right one.
+// Suppose that another tool replays an order, whose copy has the header __ktxn.errors.timestamp but no __ktxn.origin. A
+// service turns that order into a bill, and copies the order's headers to the bill. If the inbox's function rejects the
+// bill, the header in its dead letter still has the order's timestamp. The replayed bill then does not match the
+// original bill. "Replayed dead letters" in docs/reference/inbox.md lists all cases in which both can take effect.
 
 // origins maps the mark of each replayed record in a call to the mark of its original. It is nil if there are none.
 type origins map[mark]mark

@@ -27,6 +27,9 @@ const (
 // Add stores records in tx. They are sent if and only if tx commits. Add does not contact Kafka, and
 // neither changes nor keeps the records. After an error, roll tx back: some may have been stored.
 //
+// tx may take any time. If it commits ten minutes after Add, the relay sends the records then, and other rows do not
+// wait for them.
+//
 // Each record needs a Topic. Its Key, Value and Headers are sent as they are, and nil stays distinct from
 // empty. Without a Timestamp, it gets the time at which it is sent. Its Partition counts only if the
 // relay has kgo.ManualPartitioner.
@@ -34,7 +37,7 @@ const (
 // Records with the same topic and key are sent in the order of their Add. Across transactions, that holds
 // only if each transaction locks a common row before it calls Add. For records keyed by customer, for
 // example, update the customer's row first. Without the lock, a transaction could add its record first
-// but commit last.
+// but commit last. Records without a key are sent in any order.
 func (b *Box) Add(ctx context.Context, tx Tx, records ...*kgo.Record) error {
 	if err := b.checkAdd(tx, records); err != nil {
 		return fail("add", err)

@@ -9,7 +9,8 @@ import (
 
 // During a backlog, a relay reads the rows above a batch while Kafka commits that batch (rule 18 in relay.go). The
 // read leaves the floor and the holds alone. It only stands in for the upper part of the next poll, which then
-// judges its rows like any others.
+// judges its rows like any others. Nothing is read ahead while some rows wait for a failed row or an unwritable topic,
+// or if the batch has fewer than 256 rows or more than a quarter of BatchBytes.
 //
 // The batch is still deleted before the next one is sent, while Kafka writes its markers. Deleting it during the next
 // commit was rejected: a crash could then leave two receipts to apply, and compaction keeps only the last for good.

@@ -21,13 +21,14 @@ var (
 	ErrOtherName = errors.New("the outbox belongs to a relay with another name")
 	// ErrReceiptsLost is returned by Run if it cannot tell which rows were sent. Either the receipts' topic
 	// was deleted or is on another cluster, or the database was restored to a time before the oldest
-	// receipt. [Box.Reset] lets it continue.
+	// receipt. Check the brokers and the DSN. If both are right, [Box.Reset] lets it continue.
 	ErrReceiptsLost = errors.New("receipts are missing, so some rows may have been sent already")
 	// ErrVersion is returned by Run if the tables or receipts were written by a later release of ktxn, in a
 	// format that this one must not use. Upgrade ktxn.
 	ErrVersion = errors.New("the format needs a later release of ktxn")
 	// ErrConfig is returned by Run if a setting of the receipts' topic or of the database connection could
-	// lose or duplicate records. The message names it.
+	// lose or duplicate records. Change the setting that the message names. If the topic serves another
+	// purpose, choose another name for the relay.
 	ErrConfig = errors.New("unsafe configuration")
 	// ErrFailedRows is the error of a [Status] while rows are set aside. See [Box.Failed]. Call
 	// [Box.PutBack] or [Box.Discard] for the rows that it lists.

@@ -4,7 +4,13 @@ import "time"
 
 // growth lets batches exceed their usual size during a backlog. A Kafka transaction waits for replication several
 // times, whatever its size, so fewer transactions drain a backlog faster. Whatever works with batches of the usual
-// size must keep working, and be no slower.
+// size must keep working, and be no slower. So growth has three limits:
+//
+//   - Time. At the pace of the last batch, the next must take at most half a second, and at most a quarter of Timeout.
+//   - Bytes. A batch stays within BatchBytes. If a usual batch fits into a quarter of it, so does the grown one, so that
+//     the relay still reads ahead. By default, rows of 200 bytes get batches of about 19,000, rows of 500 bytes 8,000,
+//     and rows of 1 kB 13,000.
+//   - Failures. After a grown batch has failed, batches keep their usual size for growthPause.
 type growth struct {
 	// usual and most are the row limits of an ordinary and a fully grown batch. They are equal if the user has set
 	// BatchSize.

@@ -140,10 +140,14 @@ func (r *Relay) Name() string { return r.name }
 // one relay is active, and the others stand by. A standby takes over when the active relay stops, dies,
 // or keeps failing for the duration of the [Lease].
 //
+// When ctx is canceled, Run finishes or aborts its batch and releases the lease, so a standby takes over within
+// about a second. Unsent rows stay in the table.
+//
 // Run waits out outages of the database and of Kafka, and missing tables, topics and permissions. It shows
 // them in [Relay.Status], the log and [HookFailure]. It returns early only with an [*Error] that wraps
 // [ErrReceiptsLost], [ErrOtherName], [ErrVersion], [ErrConfig] or [ErrRunning], or if the netclient is
-// closed or the brokers do not allow the [Timeout]. It may be called again after it has returned.
+// closed or the brokers do not allow the [Timeout] as a transaction timeout. It may be called again after it
+// has returned.
 func (r *Relay) Run(ctx context.Context) error {
 	if r == nil || r.store == nil {
 		return fail("run", invalidf("the Relay was not created by Box.Relay"))

@@ -7,7 +7,8 @@ import (
 	"time"
 )
 
-// Status is the state of a relay, for dashboards and alerts.
+// Status is the state of a relay, for dashboards and alerts. While the database is down, Active is false and Backlog is
+// out of date. Status encodes as JSON, with the backlog's OldestAge in nanoseconds.
 type Status struct {
 	// Active is true while this relay holds the lease. The others stand by.
 	Active bool `json:"active"`

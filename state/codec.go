@@ -4,6 +4,9 @@ import "encoding/json"
 
 // Codec converts between values and the bytes of a record's value. It must be safe for concurrent use. Decode gets a
 // copy of the bytes, which it may keep.
+//
+// A codec that calls a schema registry should mark the errors of an outage with txnloop.Retriable. Otherwise the outage
+// can dead-letter records.
 type Codec[V any] interface {
 	Encode(V) ([]byte, error)
 	Decode([]byte) (V, error)

@@ -16,8 +16,9 @@ type ViewStatus struct {
 	// SyncedAt says how stale the view may be: it has every record that was committed before that time. A healthy
 	// view confirms that every 10 s, and is usually only milliseconds behind. It is zero until Loaded.
 	SyncedAt time.Time `json:"synced_at,omitzero"`
-	// Err is why the view is falling behind, or nil. A problem shows once it has lasted 5 to 15 s. If it is an open
-	// transaction, Err wraps an [*OpenTransactionError]. After Run has returned, it wraps [ErrStopped].
+	// Err is why the view is falling behind, or nil. A problem shows once it has lasted 5 to 15 s, and the view also
+	// logs it once a minute. If it is an open transaction, Err wraps an [*OpenTransactionError]. After Run has
+	// returned, it wraps [ErrStopped].
 	Err error `json:"err"`
 }
 

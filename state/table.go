@@ -22,6 +22,9 @@ import (
 // partition, and in a compacted topic, the changelog. A member that gets a partition restores its values from there
 // before it calls the handler. To query the values outside a handler, use a [View] of the changelog.
 //
+// All producers of the input must use the same partitioner. Otherwise a key's records arrive in several partitions, the
+// key gets a separate value in each, and no error says so.
+//
 // A Table only describes all this. It is safe for concurrent use, and several members and loops can share it. Each
 // consumer group needs a changelog of its own.
 type Table[V any] struct {
@@ -37,8 +40,16 @@ type opt func(*changelog.Spec)
 func (opt) tableOpt() {}
 
 // ExpireAfter makes a key lose its value once that was last set more than d ago, by the clock of the member. Get does
-// not extend that time. The memory is freed soon afterward, and the changelog's retention deletes the record later. A
-// [View] of the changelog does not know d, and still shows expired values.
+// not extend that time. The records' own timestamps play no part, so a backlog that is processed late gets the full time.
+//
+// Values keep expiring while the loop is down or behind, so choose a time that also covers your longest outage. The loop
+// logs a warning, once per Run, if a record is older than d when the handler gets it.
+//
+// The memory is freed within an eighth of d plus 30 s, and a longer d does not bring such values back. The changelog's
+// retention deletes the record later. Expiry writes no tombstones, so a [View] of the changelog still shows expired
+// values, and keeps them in memory until it loads again.
+//
+// Before you add, change or remove the option, read "Changing ExpireAfter" in docs/reference/state.md.
 func ExpireAfter(d time.Duration) Opt {
 	return opt(func(s *changelog.Spec) {
 		s.Lifetime = d
@@ -99,7 +110,8 @@ func (t *Table[V]) fail(op string, err error) error {
 }
 
 // Opt returns the option that gives a loop this table. [txnloop.New] rejects it unless the loop's source is a
-// [txnloop.ConsumerGroup] with one topic, and the loop has no other table.
+// [txnloop.ConsumerGroup] with one topic that is not a pattern, and the loop has no other table. Every other option of
+// the loop works with a table.
 //
 // Run then fails before it reads or writes anything if the changelog is missing, is not compacted, has another number
 // of partitions than the input, or lacks an ACL. It fails with [ErrMismatch] if a restored partition does not fit the
@@ -168,8 +180,10 @@ func (t *Table[V]) Delete(tx *txnloop.Tx, r *kgo.Record) error {
 	return t.fail("delete", err)
 }
 
-// CreateChangelog creates the changelog, with as many partitions as the topic input, and as durable as the cluster's
-// transaction log. It is compacted. With [ExpireAfter], it also has a retention of twice that time plus a day.
+// CreateChangelog creates the changelog, with as many partitions as the topic input, and with the replication factor
+// and min.insync.replicas of the cluster's transaction log. It is compacted. With [ExpireAfter], it has
+// cleanup.policy=compact,delete and a retention of twice that time plus a day. Its segment.bytes is 64 MiB, because
+// Kafka never compacts the segment that it is writing, and each restore reads that segment.
 //
 // If the changelog exists, CreateChangelog only checks it, so every process may call it at its start. It fails if ctx
 // is done first, and the topic may then have been created.

@@ -19,7 +19,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-func checkInput(ctx context.Context, topic string, opts ...kgo.Opt) error {
+func checkInput(ctx context.Context, topic string, producers kgo.Partitioner, opts ...kgo.Opt) error {
 	cl, err := kgo.NewClient(append(opts, kgo.ConsumeTopics(topic), kgo.KeepControlRecords())...)
 	if err != nil {
 		return err
@@ -29,7 +29,7 @@ func checkInput(ctx context.Context, topic string, opts ...kgo.Opt) error {
 	if err != nil {
 		return err
 	}
-	partitioner := kgo.StickyKeyPartitioner(nil).ForTopic(topic) // must be that of the input's producers
+	partitioner := producers.ForTopic(topic)
 	next := make(map[int32]int64)
 	for partition, end := range ends {
 		for next[partition] < end.Offset {
@@ -134,7 +134,7 @@ func (e *env) orderForEachCustomer(cents int) {
 }
 
 func (e *env) checkInput(topic string) error {
-	return checkInput(e.timeout(time.Minute), topic, e.cluster.Opts()...)
+	return checkInput(e.timeout(time.Minute), topic, kgo.StickyKeyPartitioner(nil), e.cluster.Opts()...)
 }
 
 func (e *env) differences(oldChangelog, newChangelog string) []string {

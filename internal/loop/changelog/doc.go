@@ -39,7 +39,7 @@
 //
 //   - It has continued with the base of an earlier assignment, or was slow, and compaction has meanwhile removed a
 //     tombstone. So a restore that fails starts again once.
-//   - A former leader has returned an old high watermark. So the member looks for further records for a few seconds.
+//   - A former leader has returned an old high watermark. So the member looks for further records for 4 s.
 //   - The member has lost the partition without knowing yet, and has read what its successor has committed. So it asks
 //     the group's coordinator before it reports a mismatch.
 //
@@ -49,4 +49,6 @@
 // its digest leaves out older values. While a loop runs, the horizon stays well ahead of retention. During a long
 // downtime it stands still, so retention can delete values that the checkpoint counts. The digest is compared even
 // then, and retention.go decides whether retention explains a difference.
+//
+// A restore skips the expired records if the broker can find where they end, and otherwise reads from the start.
 package changelog
