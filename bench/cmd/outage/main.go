@@ -83,7 +83,8 @@ func run(t *testing.T, cfg config) {
 
 func (c config) outage() time.Duration { return time.Duration(c.minutes) * time.Minute }
 
-// bound is the formula of docs/operations.md for the default buffer, one broker and batches of a megabyte. It allows 2 MiB for a call.
+// bound is the formula of docs/reference/txnloop-concurrency.md for the default buffer, one broker and batches of a
+// megabyte. It allows 2 MiB for a call.
 const bound = (2*64 + 2 + 4 + 2) * mib
 
 func check(t *testing.T, err error) {

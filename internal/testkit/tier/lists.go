@@ -97,11 +97,30 @@ var longWaits = list{
 	"txntest":                  {"TestFetchOverQuota"},
 }
 
-// longServerWaits run only in the All tier. A test belongs here if it waits for one of a real server's default timers,
-// and checks advice to operators rather than code that a change could break.
+// longServerWaits run only in the All tier. A test belongs here if it checks advice to users rather than code that a
+// change could break, and either waits for one of a real server's default timers or needs brokers of its own.
 var longServerWaits = list{
-	"e2e":               {"TestAdvisedPauseBetweenCoordinatorMovesKeepsATransactionWhole"},
-	"examples/checkout": {"TestOperatorCanTellFailuresApart"},
+	"cmd/ktxn": {
+		"TestAbortedTransactionDiscardsADelayedCopyOfOffsetsOnKafka28",
+		"TestAbortingADelayedCopyOfOffsetsKeepsTheGroupsProgress",
+		"TestKafkasToolDiscardsACommitThatRepairWouldKeep",
+		"TestKafkasToolResetsATablesOffsetsAsTheManualSays",
+		"TestTransactionAtEpoch32767NeedsKafkasToolOrAnUpgrade",
+	},
+	"e2e": {
+		"TestAdvisedPauseBetweenCoordinatorMovesKeepsATransactionWhole",
+		"TestCommandsOfTheGuideGrantTheACLsOfTheRepair",
+		"TestLoweredTransactionVersionBlocksAnIDThatHasUsedTV2",
+		"TestReplicatedTopicLosesNoMarkerWhenBrokersRestartOneAtATime",
+	},
+	"examples/checkout":              {"TestOperatorCanTellFailuresApart"},
+	"examples/recipes/consumergroup": {"TestBillsAreExactOnKafkaThroughFaultsRebalancesAndAKill"},
+	"shareconsumer":                  {"TestGroupContinuesOnceItsTruncatedClaimLogIsRecreated"},
+	"state": {
+		"TestAdviceAboutTheCleanupPolicyHoldsOnKafka",
+		"TestTombstonesMustOutlastABrokersDowntime",
+	},
+	"txnloop": {"TestLargestMetadataSettingHoldsEightTimesTheGaps"},
 }
 
 // isListed reports whether l has the function of a test or subtest of this package.

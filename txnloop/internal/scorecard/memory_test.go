@@ -10,7 +10,8 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/tier"
 )
 
-// The formula is that of "Set a memory limit" in docs/operations.md. Each backlog decodes to more than three times the
+// The formula is that of "Sizing the heap" in docs/reference/txnloop-concurrency.md.
+// Each backlog decodes to more than three times the
 // buffer of 16 MiB. The first sample follows the first fetches.
 func TestLiveHeapStaysWithinTheDocumentedLimit(t *testing.T) {
 	tier.NeedsNoRaceDetector(t)
