@@ -56,7 +56,7 @@ type lockedRecord struct {
 	committed        bool                // committed in the claim log, even if its acknowledgement fails
 	withMember       bool                // a loop or sink has it, and may finish it even without the lock
 	handouts         uint16              // how often Poll has returned it to the application, as after aborts; always 0 in a loop or sink
-	checked          uint32              // transactions.checks when stageable last saw it
+	stamp            uint32              // transactions.lastStamp when checkAndStamp last saw it
 	awaitsOwnClaim   bool                // in doubt because the outcome of its transaction is unknown; status applies if that commits
 	returnedAt       time.Time           // when a transaction that had staged it last ended without a known commit; zero if none has
 }

@@ -16,11 +16,11 @@ func (t *transactions) stageRanges(s *txnsession.Session, ranges []shareack.Ack,
 	if t.proto.cfg.implicit {
 		return ErrImplicitAcks
 	}
-	staging, err := t.resolveRanges(ranges)
+	acks, err := t.resolveRanges(ranges)
 	if err != nil {
 		return err
 	}
-	_, err = t.addToTransaction(s, staging, add)
+	_, err = t.addToTransaction(s, acks, add)
 	return err
 }
 

@@ -17,7 +17,7 @@ type transactions struct {
 	// Guarded by protocol.mu.
 	staged         map[*txnsession.Session][]*lockedRecord // the records in each session's transaction
 	renewing       map[*txnsession.Session]time.Time       // for each session whose staged records AutoRenew covers, since when its timeout counts
-	checks         uint32                                  // number of stageable calls, used to detect a record listed twice
+	lastStamp      uint32                                  // the stamp of the last call of checkAndStamp
 	commitsKnownAt time.Time                               // when the brokers are assumed to have the markers of all commits so far
 }
 
