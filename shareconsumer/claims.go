@@ -62,21 +62,23 @@ var errOutdated = errors.New("BumpGeneration was called after the records were d
 // claims. If they were committed and their acknowledgement were lost, another member would process them again.
 var errUnclaimed = errors.New("records were acknowledged while Commit was running, too late for their claim; call Abort and process them again")
 
-// ClaimLog makes [Consumer.AcknowledgeTransactionally] work on released
-// brokers: Kafka 4.2 and later with transaction.version 2. Create the topic
-// with [CreateClaimLog]. Each transaction writes a claim to the topic, listing
-// the records it has processed, and commits only if no other transaction has
-// committed them. Acknowledgements are sent after the commit. If one is lost,
-// the record is redelivered, recognized, and skipped ([Batch].Skipped).
-// [txnsession.Session.AddShareAcks] uses the log too, if the cluster lacks KIP-1289.
+// ClaimLog names the topic with which [Consumer.AcknowledgeTransactionally]
+// commits each record exactly once. It needs Kafka 4.2 or later with
+// transaction.version 2. Create the topic with [CreateClaimLog]. By default, a
+// consumer has no claim log; loops and exactly-once sinks use the topic
+// ktxn-claims if it exists.
 //
-// All members of a group must use the same claim log, even once the brokers no
-// longer require one. Commit fails with [ErrDuplicate] if another member
-// processed a record first. If an open transaction claimed the same records
-// earlier, Commit waits for it to end. A session without a TransactionTimeout
-// uses the record lock duration as its timeout, starting with its second
-// transaction, because other members wait that long for a dead member's
-// records.
+// Each transaction writes a claim to the topic, listing the records it has
+// processed, and commits only if no other transaction has committed them.
+// Acknowledgements are sent after the commit. If one is lost, the record is
+// redelivered, recognized, and skipped ([Batch].Skipped).
+//
+// All members of a group must use the same claim log. Commit fails with
+// [ErrDuplicate] if another member processed a record first. If an open
+// transaction claimed the same records earlier, Commit waits for it to end. A
+// session without a TransactionTimeout uses the record lock duration as its
+// timeout, starting with its second transaction, because other members wait that
+// long for a dead member's records.
 //
 // You may also call [txnsession.Session.Prepare], and have another process commit.
 // Set [AutoRenew], and a TransactionTimeout that the committer can meet. The consumer
@@ -95,6 +97,10 @@ var errUnclaimed = errors.New("records were acknowledged while Commit was runnin
 // share.isolation.level, because Kafka's default delivers the records of aborted
 // transactions. That check is skipped without the DESCRIBE_CONFIGS ACL on the
 // group.
+//
+// [txnsession.Session.AddShareAcks] uses the log too, unless the cluster has
+// KIP-1289. AcknowledgeTransactionally uses it on any cluster, so all members need
+// the option even once the brokers no longer require a claim log.
 func ClaimLog(topic string) Opt {
 	return opt{func(c *config) {
 		c.claimLog = topic
@@ -105,8 +111,8 @@ func ClaimLog(topic string) Opt {
 // CreateClaimLog creates the topic for a [ClaimLog], with one partition,
 // unlimited retention, and the replication factor of the transaction log.
 // configs overrides topic settings. An existing topic is only validated, so
-// every process can call CreateClaimLog at startup. It requires the CREATE ACL
-// on the topic.
+// every process can call CreateClaimLog at startup. It requires the CREATE and
+// WRITE ACLs on the topic, or only DESCRIBE if the topic exists.
 func CreateClaimLog(ctx context.Context, nc *netclient.Client, topic string, configs map[string]string) error {
 	const op = "create claim log"
 	if door.Of(nc) == nil {

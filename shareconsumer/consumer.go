@@ -227,25 +227,34 @@ func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
 	return c.proto.renew(ctx, rs...)
 }
 
-// AcknowledgeTransactionally adds acknowledgements to the session's open
-// transaction (KIP-1289). If it commits, the records are done. If it aborts,
-// the next Poll returns them again, or [ReleaseOnAbort] releases them. Until
-// then, no other acknowledgement applies to them. If the session has failed
-// permanently, for example because it was fenced, closing the session returns
-// them to the consumer. You can also end the transaction after
-// [Consumer.Close]; Abort then releases the records to the group.
+// AcknowledgeTransactionally adds records to the session's open transaction, so
+// that they are finished if and only if their output is committed. The consumer
+// needs a [ClaimLog], and the cluster Kafka 4.2 or later. The call sends no
+// acknowledgement: Commit or Prepare writes a claim on the records, and the
+// consumer acknowledges them after the commit.
 //
 // Call it after the work, and only for the records that succeeded: a record in
 // the transaction cannot be released, so the commit finishes it even without
 // output. If you abort before this call, release the records yourself.
 //
-// A transaction must be open. These errors mean that nothing was sent and the
-// transaction can continue: [ErrNotHeld] if a record is not held,
-// [ErrLockExpired] if its lock has expired, and INVALID_RECORD_STATE for any
-// status other than accept and reject. These make it abortable (call Abort,
-// then Begin): [ErrTransactionalAcksUnsupported], an unknown member, a member
-// epoch that remains stale, and records that the broker does not consider held
-// by this consumer.
+// If the transaction aborts, the next Poll returns the records again, or
+// [ReleaseOnAbort] releases them. Until it ends, no other acknowledgement applies
+// to them. An expired or lost lock is not an error. Instead, Commit or Prepare
+// fails with [ErrDuplicate] if another member has committed one of the records.
+//
+// If the session has failed permanently, for example because it was fenced,
+// closing the session returns the records to the consumer. You can also end the
+// transaction after [Consumer.Close]; Abort then releases the records to the
+// group.
+//
+// # Errors
+//
+// A transaction must be open. These errors mean that no record was added and the
+// transaction can continue: [ErrNotHeld] if a record is not held, ErrDuplicate if
+// the transaction would contain two deliveries of one record, and
+// INVALID_RECORD_STATE for any status other than accept and reject. Without a
+// claim log, the call fails on every released Kafka with
+// [ErrTransactionalAcksUnsupported], and you must call Abort.
 //
 // Records that were not added to the transaction because of an error are still
 // held: Poll does not return them again, and [AutoRenew] renews them until you
@@ -254,15 +263,22 @@ func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
 // transaction, which the next Poll would otherwise return. Before Abort,
 // marking those fails with [ErrNotHeld].
 //
-// If ctx is done first, Commit fails until you retry the call with the same
-// acknowledgements, or abort. If a lock expires, the broker may deliver the
-// record to another member. A later Commit is then not sent: it fails with
-// [ErrLockExpired], which is abortable.
+// # Without a claim log (KIP-1289)
 //
-// No released broker supports KIP-1289, so use a [ClaimLog] with those. This
-// call then sends nothing, and an expired lock is not an error. Instead, Commit
-// fails with [ErrDuplicate] if another member has committed the record. Only with
-// a claim log can the transaction be prepared, for another process to commit.
+// KIP-1289, which no released broker supports, lets a consumer without a claim
+// log send the acknowledgements to the brokers as part of the transaction. Such
+// a transaction cannot be prepared for another process to commit, and it depends
+// on the records' locks:
+//
+//   - If a lock has already expired, the call fails with [ErrLockExpired]. Nothing
+//     was sent, and the transaction can continue.
+//   - If a lock expires later, the broker may deliver the record to another member.
+//     Commit is then not sent: it fails with ErrLockExpired, which is abortable.
+//   - An unknown member, a member epoch that remains stale, and records that the
+//     broker does not consider held by this consumer make the transaction
+//     abortable: call Abort, and then Begin.
+//   - If ctx is done first, Commit fails until you retry the call with the same
+//     acknowledgements, or abort.
 func (c *Consumer) AcknowledgeTransactionally(ctx context.Context, s *txnsession.Session, acks ...Ack) error {
 	if s == nil && c.txns.proto == nil { // the parts of a zero Consumer are not linked
 		return c.proto.fail(opAcknowledge, errNoSession)

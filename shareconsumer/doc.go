@@ -36,6 +36,10 @@
 // [Record.Ack] and [Consumer.MarkAcks] only mark records. The marks are sent
 // with the next fetch, by [Consumer.FlushAcks], 3 s after you stop marking, or
 // once half of the lock duration has elapsed, whichever comes first.
+// The consumer does not wait for another Poll, because unsent acknowledgements
+// would stall the other members. The 3 s restart with each mark on the records
+// that one fetch has returned for a partition.
+//
 // Each mark has one result: nil, or the reason it failed.
 // After an error the record is usually redelivered; [AckResult].Err has the
 // exceptions. A nil result does not prove that the record was still

@@ -41,7 +41,8 @@ func (pr *protocol) startsAtEarliest(ctx context.Context) bool {
 // share.auto.offset.reset=earliest, share.isolation.level=read_committed,
 // share.record.lock.duration.ms and, from Kafka 4.3 on,
 // share.delivery.count.limit. They apply to all members until they are changed
-// again. The group need not exist yet.
+// again. The group need not exist yet. By default, the brokers accept a lock
+// duration of 15 to 60 seconds, and a delivery limit of 2 to 10.
 //
 // It requires the ALTER_CONFIGS ACL on the group. Brokers learn of settings with
 // a delay, so it waits until they no longer have the default start offset and

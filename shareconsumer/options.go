@@ -84,10 +84,10 @@ func Topics(topics ...string) Opt {
 func ImplicitAcks() Opt { return opt{func(c *config) { c.implicit = true }} }
 
 // AutoRenew renews the locks of unacknowledged records once two thirds of the
-// lock duration have elapsed (KIP-1222). This includes buffered records, so an
-// application that stops polling withholds them from other members. If a broker
-// cannot renew locks, or the group's settings forbid it
-// (share.renew.acknowledge.enable), that is logged once. It is off by default,
+// lock duration have elapsed (KIP-1222, Kafka 4.2 and later). This includes
+// buffered records, so an application that stops polling withholds them from
+// other members. If a broker cannot renew locks, or the group's settings forbid
+// it (share.renew.acknowledge.enable), that is logged once. It is off by default,
 // because a record that is held forever is never delivered to another member.
 //
 // Acknowledge every record that Poll returns: one that you forget stays locked,
@@ -97,12 +97,12 @@ func ImplicitAcks() Opt { return opt{func(c *config) { c.implicit = true }} }
 //
 // With a [ClaimLog], the records in a transaction are renewed too, until the
 // transaction ends or fails, its timeout has passed since it first acknowledged
-// a record, or the consumer is closed. Under KIP-1289 they are not. Those of a
-// prepared transaction are renewed for as long as a committer can commit it, also
-// after its session is closed.
+// a record, or the consumer is closed. Those of a prepared transaction are renewed
+// for as long as a committer can commit it, also after its session is closed.
 //
-// A record that a transaction could not acknowledge (INVALID_RECORD_STATE) is
-// not renewed, since its lock may be lost already.
+// Under KIP-1289, the records in a transaction are not renewed. Neither is a
+// record that a transaction could not acknowledge (INVALID_RECORD_STATE), since
+// its lock may be lost already.
 func AutoRenew() Opt { return opt{func(c *config) { c.autoRenew = true }} }
 
 // MaxRecords sets how many records a Poll returns by default
@@ -139,7 +139,7 @@ func MinBytes(n int32) Opt { return opt{func(c *config) { c.minBytes = n }} }
 // default is 50 MiB.
 func MaxBytes(n int32) Opt { return opt{func(c *config) { c.maxBytes = n }} }
 
-// Rack sets the consumer's rack (client.rack).
+// Rack sets the consumer's rack (client.rack). By default, it has none.
 func Rack(rack string) Opt { return opt{func(c *config) { c.rack = rack }} }
 
 // WithDecompressor sets the decompressor for batches, like

@@ -73,15 +73,15 @@ type Config struct {
 	// Tasks is the number of tasks, each with its own consumer. The default
 	// is 1.
 	Tasks int
-	// TransactionalIDPrefix, "-" and the number of the task make up the
-	// transactional ID. It is required in exactly-once mode. Workers that
-	// run at the same time must have different ones.
+	// TransactionalIDPrefix is required in exactly-once mode. Task 0 has the
+	// transactional ID PREFIX-0, and so on. Workers that run at the same time
+	// must have different prefixes.
 	TransactionalIDPrefix string
-	// TransactionTimeout is how long it takes until the coordinator aborts
-	// the transaction of a worker that died. The default is 1 minute, or with
-	// a claim log the duration of the group's locks. A Put and the commit after
-	// it must not take longer either: the transaction would be aborted and the
-	// same records put again forever.
+	// TransactionTimeout is how long the coordinator lets a transaction stay
+	// open, as after a worker has died. The default is the duration of the
+	// group's locks, normally 30 s, or 1 minute without a claim log. A Put and
+	// the commit after it must not take longer: the transaction would be aborted
+	// and the same records retried forever.
 	TransactionTimeout time.Duration
 	// TransactionSessionTimeout is how long the coordinator waits for a
 	// heartbeat before it does so, if the cluster has KIP-1309. Records
@@ -89,10 +89,10 @@ type Config struct {
 	// TransactionTimeout is. The default is none. See
 	// [txnsession.TransactionSessionTimeout].
 	TransactionSessionTimeout time.Duration
-	// ClaimLog is the topic of a [shareconsumer.ClaimLog], which exactly-once
-	// mode needs on released brokers. If it is empty, the topic ktxn-claims is
-	// used if it exists, and else KIP-1289. All workers of a group must have the
-	// same.
+	// ClaimLog is the topic of the [shareconsumer.ClaimLog] that exactly-once
+	// mode needs. The topic must already exist, and all workers of a group must
+	// use the same one. The default is ktxn-claims. If that topic does not exist,
+	// the worker needs KIP-1289, which no Kafka release has.
 	ClaimLog string
 	// TransactionRecords limits how many records may wait for a commit to
 	// be accepted, in exactly-once mode and with a Flusher. The default is
@@ -111,7 +111,7 @@ type Config struct {
 	// kill the process. It requires ExactlyOnce, a claim log and a
 	// DeadLetterTopic, and all workers of the group need it. After moving the
 	// group's offsets forward, call [shareconsumer.MarkSkipped], or the
-	// skipped records count as dropped.
+	// skipped records count as dropped. It is off by default.
 	DeadLetterDropped bool
 	// OnFatal says what happens after a fatal error and, without a
 	// DeadLetterTopic, after RecordErrors and after the last delivery of a
@@ -120,8 +120,8 @@ type Config struct {
 	// RetryFatal keeps the records that StopWorker would lose. After a fatal
 	// error or RecordErrors, the worker logs the error and retries the records
 	// as if it were [Retriable], and Run does not return. It has no effect with
-	// a DeadLetterTopic or with RejectAndContinue. ParseConfig sets it for
-	// errors.tolerance=none.
+	// a DeadLetterTopic or with RejectAndContinue. It is off by default, but
+	// ParseConfig sets it for errors.tolerance=none.
 	RetryFatal bool
 	// RetryFor makes RejectAndContinue retry records before it discards them.
 	// After a fatal error, the worker retries the batch and splits it. It rejects
@@ -129,12 +129,16 @@ type Config struct {
 	// succeeded. To find that out, it holds back a few good records, or else repeats
 	// the Put of one. Records that the task names in [RecordErrors] are still rejected
 	// immediately, as the whole batch is by default. It has no effect with a
-	// DeadLetterTopic or with StopWorker. ParseConfig sets it to 1 minute for
-	// errors.tolerance=all, or to errors.retry.timeout if that is longer.
+	// DeadLetterTopic or with StopWorker. The default is 0, which turns it off.
+	// ParseConfig sets it to 1 minute for errors.tolerance=all, or to
+	// errors.retry.timeout if that is longer.
 	//
 	// A partial outage that outlasts RetryFor discards good records, because they
 	// look like bad ones. To prevent that, return [Retriable] for every error that
 	// is not a record's fault, and name the bad records in RecordErrors.
+	//
+	// A long RetryFor has a price. Until a bad record is discarded, its partition
+	// delivers only the 2,000 offsets of the broker's window that begin with it.
 	RetryFor time.Duration
 	// MaxBackoff limits the time between two tries after retriable errors,
 	// which starts at 100 ms (10 ms with RetryFor) and doubles. The default is 10 s.
@@ -144,7 +148,8 @@ type Config struct {
 	StopTimeout time.Duration
 	// Consumer has settings for the share consumers, under Kafka's names:
 	// client.rack, fetch.max.bytes, fetch.max.wait.ms, fetch.min.bytes,
-	// max.poll.records, share.acquire.mode.
+	// max.poll.records, share.acquire.mode. Their defaults are those of
+	// shareconsumer's options, such as 500 for max.poll.records.
 	Consumer map[string]string
 	// Task is the task's own configuration. The worker ignores it. ParseConfig
 	// fills it with the connector's keys that are not Connect's.

@@ -47,7 +47,9 @@
 //
 // Without a dead-letter topic, records are rejected instead of dead-lettered.
 // Config.OnFatal then applies to RecordErrors too. To retry such records
-// instead, see [Config.RetryFatal] and [Config.RetryFor].
+// instead, see [Config.RetryFatal] and [Config.RetryFor]. Kafka never redelivers
+// a rejected record. The worker therefore logs "sink discards records" at level
+// ERROR, with the topic, the partition and every offset, as in offsets=3,7-9.
 //
 // A panic is a fatal error of type [*PanicError]. In exactly-once mode, Put may
 // return or wrap the error of a promise, or panic with it. If that error means
@@ -91,8 +93,9 @@
 //
 // The limit is the group's share.delivery.count.limit (Kafka 4.3 and later; see
 // [shareconsumer.SetGroupConfig]), or else the brokers'
-// group.share.delivery.count.limit. To read the limit, the worker needs
-// DESCRIBE_CONFIGS on the group or the cluster. Otherwise it assumes 5.
+// group.share.delivery.count.limit. To read the first, the worker needs
+// DESCRIBE_CONFIGS on the group, and to read the second, on the cluster. If it
+// can read neither, it assumes 5.
 //
 // Locks cannot be renewed on Kafka 4.1, or with
 // share.renew.acknowledge.enable=false. The worker reports that once, as a
@@ -107,10 +110,12 @@
 //
 // # Stopping
 //
-// When the context of Run is done, a running Put has [Config.StopTimeout] to
-// finish, and its work is committed. After that time, Put's own context is
-// canceled. If Put then returns [RecordErrors], the worker releases only the
-// named records. After any other error, it releases the whole batch.
+// When the context of Run is done, the worker commits the finished records and
+// releases the rest. A running Put has [Config.StopTimeout] to finish, and its
+// work is committed. After that time, Put's own context is canceled. If Put then
+// returns [RecordErrors], the worker releases the named records and accepts the
+// rest. After any other error, it releases the whole batch. [Worker.Run] says how
+// long a stop can take.
 //
 // # Several workers
 //

@@ -24,8 +24,8 @@ type Error struct {
 	Worker string
 	Task   int
 	// Op is what failed: "start", "put", "flush" or "stop" of the task, or
-	// "poll", "produce", "dead letter", "last delivery", "commit", ... of
-	// the worker.
+	// one of the worker's own operations, which include "poll", "produce",
+	// "commit", "renew", "dead letter", "give up" and "last delivery".
 	Op string
 	// Err is the cause: the task's own error, or one from shareconsumer,
 	// txnsession, kgo or this package.

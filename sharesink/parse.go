@@ -27,9 +27,10 @@ import (
 // Other worker keys are offset.flush.interval.ms (CommitInterval) and
 // task.shutdown.graceful.timeout.ms (StopTimeout).
 //
-// Other connector keys are name, topics or topics.regex, tasks.max,
-// errors.tolerance (none is StopWorker, all is RejectAndContinue),
-// errors.deadletterqueue.topic.name and errors.retry.delay.max.ms (MaxBackoff).
+// Other connector keys are name (Name), topics (Topics) or topics.regex
+// (TopicsRegex), tasks.max (Tasks), errors.tolerance (OnFatal: none is
+// StopWorker, all is RejectAndContinue), errors.deadletterqueue.topic.name
+// (DeadLetterTopic) and errors.retry.delay.max.ms (MaxBackoff).
 // Not from Kafka Connect are processing.guarantee (at_least_once,
 // exactly_once), transactional.id.prefix, claim.log,
 // errors.deadletterqueue.dropped.enable (DeadLetterDropped), transaction.max.records,
@@ -42,7 +43,8 @@ import (
 // none also sets [Config.RetryFatal], and all sets [Config.RetryFor] to 1 minute.
 // Unlike in Connect, all can then discard good records in a longer partial outage.
 // errors.retry.timeout, in milliseconds, lengthens that minute but never shortens
-// it, and -1 means no limit. The key has no other effect.
+// it, and -1 means no limit. The key has no other effect. Until that time is
+// over, a partition passes only about 2,000 records beyond a bad one.
 //
 // # Keys of the task
 //
@@ -69,7 +71,7 @@ import (
 //     partition.assignment.strategy and session.timeout.ms
 //   - the worker's settings for its own group, storage topics, plugins, config
 //     providers, REST and source connectors
-//   - consumer interceptors, which are Java classes
+//   - consumer interceptors, which are Java classes: change records in Put instead
 //   - any other key of the worker, such as a vendor's, unless it is a near miss
 //     of a key that has an effect, or belongs in the connector's properties
 //
@@ -77,10 +79,15 @@ import (
 //
 // The error joins a [*ConfigError] for each invalid value, misspelled key and
 // unknown consumer override, and for whatever would change the records that tasks
-// get if it were ignored: transforms and predicates, a consumer's group.id,
-// auto.offset.reset and isolation.level, and references to the worker's config
-// providers. Unlike Connect's consumers, a new share group starts at the latest
-// offsets, unless its share.auto.offset.reset is set.
+// get if it were ignored:
+//
+//   - transforms and predicates. Transform records in Put.
+//   - a consumer's group.id. Use share.group.id.
+//   - a consumer's auto.offset.reset and isolation.level. Set
+//     share.auto.offset.reset and share.isolation.level on the group. Unlike
+//     Connect's consumers, a new share group otherwise starts at the latest offsets.
+//   - references to the worker's config providers. Substitute the secrets before
+//     you call ParseConfig.
 //
 // A worker reads and writes only the netclient's cluster, so it is also an error
 // if a connector overrides the bootstrap.servers of its consumer, producer or

@@ -56,6 +56,23 @@ func (c Config) searchesForever() bool { return c.searchesForPoison() && c.Retry
 
 // configureSearch makes the scheduler search for poison records. A Put that returns nil proves nothing yet,
 // because Flush or the output may still fail.
+//
+// A discard needs the success of another record. If none arrives, the scheduler calls Put with the first of
+// these that it has (see spares.go and repeats.go in internal/loop/scheduler):
+//
+//  1. A spare. While records fail, the task holds back 16 records: the 8 oldest and the 8 newest of those
+//     that are at least 50 offsets past its oldest record of that partition. So a task with few records
+//     holds none back. If Put fails, the record stays a spare, and once all have failed, the task also
+//     tries step 2. The next success restarts every failing record's RetryFor, because there may have been
+//     an outage.
+//  2. The record that the task has written last, if a record has succeeded during the search. A failure
+//     proves nothing, since the table may have a primary key. When more records arrive, the task repeats
+//     one more Put, and restarts RetryFor if that succeeds. While spares fail, the success of a repeated
+//     Put justifies no discard, because a database with a full disk can still upsert a stored record.
+//  3. A record from beyond the window, if other tasks have taken the rest of the window, or the sink has
+//     accepted a repeated record. If Put fails, nothing is discarded.
+//
+// Only steps 2 and 3 write a record twice.
 func (r *runner) configureSearch(cfg *scheduler.Config[*shareconsumer.Record]) {
 	cfg.Retry = scheduler.Search
 	cfg.RetryFor = r.cfg.RetryFor

@@ -90,3 +90,19 @@ func TestUnlimitedRetriesHoldBackNoGoodRecord(t *testing.T) {
 		})
 	}
 }
+
+func TestBadRecordStopsItsPartitionUntilTheRetryTimeout(t *testing.T) {
+	const records, window = 2500, 2000
+	runOn(t, embedded, 1, func(k *kit) {
+		s := newTolerant(k, k.atLeastOnce(), "put")
+		s.cfg.RetryFor = parsedRetryFor(s.T, "300000")
+		s.produceInBatches(records)
+		s.start((&bulkStore{isPoison: between(3, 4)}).write)
+		time.Sleep(290 * time.Second) // the bubble's clock
+		accepted, discarded, _ := s.hooks.sum()
+		require.InDelta(s, window, accepted, 100)
+		require.Zero(s, discarded)
+		s.requireAfter(2*time.Minute, records-1, 1)
+		s.stop()
+	})
+}

@@ -17,7 +17,8 @@ import (
 // time, but not always by the same goroutine.
 type Task interface {
 	// Start is called once, before the first Put. ctx is canceled when the worker
-	// is told to stop. An error ends the worker, and Stop is not called.
+	// is told to stop. An error ends the worker, even if it is [Retriable], and Stop
+	// is not called. To start while the destination is down, connect in Put instead.
 	Start(ctx context.Context, tc TaskContext) error
 	// Put takes a batch; the package comment says what its error means. The
 	// records are locked while it runs. ctx is canceled StopTimeout after the
@@ -34,15 +35,19 @@ type Task interface {
 // called before each commit, and the records are accepted only after it has
 // returned nil. When the worker stops, ctx is canceled 3 s later than that of Put.
 //
-// Its error is treated like that of a Put of all records since the last commit,
-// except that it accepts none: after [RecordErrors] the others are put again at
-// once.
+// An error of Flush is treated like that of a Put of all records since the last
+// commit, except that the worker accepts none of them. After [RecordErrors], it
+// immediately passes the other records to Put again. The task must therefore
+// discard its buffer after any error of Flush: Put gets all of those records
+// again, unless they were rejected.
 //
-// After an error the task must clear its buffer, because all records that are
-// not rejected are put again. In exactly-once mode this includes errors of Put.
-// There the task must also keep a record only once if it is put again while it
-// is buffered: if output could not be written, all records of the transaction
-// are put again. They are new objects with the same offsets.
+// Exactly-once mode adds two rules:
+//
+//   - Also discard the buffer when Put returns an error.
+//   - Buffer each record only once, identifying it by topic, partition and offset.
+//     If output cannot be written, the worker passes all records of the transaction
+//     to Put again, although the task has returned no error. They are new objects
+//     with the same offsets.
 type Flusher interface {
 	Flush(ctx context.Context) error
 }
@@ -63,9 +68,15 @@ type TaskContext interface {
 	Config() Config
 }
 
-// Retriable marks an error as temporary: the worker backs off and puts the
-// records again, until they are taken. Their delivery count stays. Between two
-// tries the task may get other records. Retriable(nil) is nil.
+// Retriable marks an error as temporary: the worker backs off and passes the
+// records to Put again, until it succeeds. Their delivery count stays the same.
+// Between two tries the task may get other records. Retriable(nil) is nil.
+//
+// The backoff starts at 100 ms and doubles up to [Config.MaxBackoff]. A worker
+// assumes that a failed batch means that its destination is down. It therefore
+// backs off for all partitions, and stops fetching while 500 records are waiting.
+// In exactly-once mode, it aborts the transaction, so it also repeats the earlier
+// batches of that transaction.
 func Retriable(err error) error {
 	if err == nil {
 		return nil
@@ -95,11 +106,13 @@ func isRetriable(err error) bool {
 // [Retriable] for the whole batch, which undoes all of its output in
 // exactly-once mode.
 //
-// RecordErrors may be wrapped, and several may be combined with [errors.Join].
-// If an error of another type is joined with them, the worker accepts no record
-// of the batch. It handles the named records as usual, and puts the others again.
-// If no record is named, the other error is fatal. A joined [Retriable] error
-// always retries the whole batch.
+// RecordErrors may be wrapped, and several may be combined with [errors.Join],
+// which merges their lists. If an error of another type is joined with them, as in
+// errors.Join(unreadable, db.Write(rest)), the worker accepts no record of the
+// batch. It handles the named records as usual, and passes the others to Put again,
+// because they may not be written. In exactly-once mode, it aborts the output. If
+// no record is named, the other error is fatal. A joined [Retriable] error always
+// retries the whole batch.
 type RecordErrors map[*shareconsumer.Record]error //nolint:errname // it is several
 
 // Error returns how many records failed, and the first error by offset.

@@ -138,6 +138,14 @@ func (l *Log) positions(ctx context.Context, topics []string, s, previous *Surve
 }
 
 // storeBaselines gives a baseline to each partition that has none, if it is known where the group is.
+// The baseline is the offset below which no member searches for dropped records:
+//
+//   - If the group already has a position in the partition, it is that position.
+//   - If the partition is empty, or new to a group with share.auto.offset.reset=earliest, it is the
+//     beginning of the partition.
+//   - Otherwise, it is the first start offset that the brokers report. A record that is dropped before
+//     the next survey, within 10 seconds, can then go unnoticed.
+//
 // A partition that the group lists without a start offset may be new, or its state may be unreadable
 // for a moment. Taking it for new would make every record that was ever accepted a dropped one.
 func (l *Log) storeBaselines(ctx context.Context, generation int64, positions map[Partition]position, fromStart func(context.Context) bool) error {

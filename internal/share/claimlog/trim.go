@@ -55,7 +55,9 @@ func (g *growth) add(r Record, size int) {
 }
 
 // trimIfDue trims the log in the background if a checkpoint is due. The thresholds are jittered,
-// since only one member needs to trim. mu is held.
+// since only one member needs to trim: a checkpoint is due after 64 to 128 KiB of claims, or 10 to 20
+// seconds. Large checkpoints are written less often. A member starts no other trim until this one has
+// waited out deleteDelay and deleted its entries. mu is held.
 func (l *Log) trimIfDue() {
 	g := &l.growth
 	isOld := g.claims > 0 && time.Since(g.since) > time.Duration(l.spread*float64(maxAge))
