@@ -4,11 +4,13 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"slices"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -47,7 +49,15 @@ func prepareOrders(ctx context.Context, pool *txnsession.Pool, consumer *shareco
 	if err != nil {
 		return err
 	}
-	return db.Save(ctx, "", txn)
+	for ctx.Err() == nil { // a restart would release the orders, and Kafka drops them after five deliveries
+		err := db.Save(ctx, "", txn)
+		if err == nil {
+			return nil
+		}
+		slog.Warn("unable to save a transaction", "err", err)
+		backOff(ctx)
+	}
+	return ctx.Err()
 }
 
 func handOffOrders(ctx context.Context, nc *netclient.Client, db store, name string) error {
@@ -84,16 +94,45 @@ func handOffOrders(ctx context.Context, nc *netclient.Client, db store, name str
 	}
 }
 
+func runHandOff(ctx context.Context, nc *netclient.Client, db store, name string) error {
+	for {
+		err := handOffOrders(ctx, nc, db, name)
+		if ctx.Err() != nil {
+			return nil // a shutdown
+		}
+		if needsOperator(err) {
+			return err
+		}
+		slog.Warn("restarting the worker", "err", err)
+		backOff(ctx)
+	}
+}
+
 // sharedStore is a textStore for concurrent use.
 type sharedStore struct {
 	mu    sync.Mutex
 	texts textStore
+
+	readOnlyUntil time.Time // Save fails until then
+	lostResponses int       // how many calls of Save fail although they have saved
 }
 
 func (s *sharedStore) Save(ctx context.Context, batchID string, txn txnsession.PreparedTxn) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return s.texts.Save(ctx, batchID, txn)
+	if time.Now().Before(s.readOnlyUntil) {
+		return errDown
+	}
+	if !slices.Contains(s.texts.pending, txn.String()) {
+		if err := s.texts.Save(ctx, batchID, txn); err != nil {
+			return err
+		}
+	}
+	if s.lostResponses > 0 {
+		s.lostResponses--
+		return errDown
+	}
+	return nil
 }
 
 func (s *sharedStore) Pending(ctx context.Context) ([]txnsession.PreparedTxn, error) {
@@ -110,13 +149,7 @@ func (s *sharedStore) Finish(ctx context.Context, txn txnsession.PreparedTxn, co
 
 // handOffWorker returns the worker of the recipe as a service.
 func handOffWorker(db store, name string) service {
-	return func(ctx context.Context, nc *netclient.Client) error {
-		err := handOffOrders(ctx, nc, db, name)
-		if ctx.Err() != nil {
-			return nil
-		}
-		return err
-	}
+	return func(ctx context.Context, nc *netclient.Client) error { return runHandOff(ctx, nc, db, name) }
 }
 
 // handOffAndCommit runs a worker, and a committer that starts after a delay. Both stop two minutes later.
@@ -153,6 +186,28 @@ func TestHandOffWorkerSurvivesAKill(t *testing.T) {
 				e.write("cake")
 				e.handOffAndCommit(db, c.successor, time.Second)
 				e.requireCommitted("bills", "tea", "cake")
+				require.NotContains(t, db.texts.outcomes, false, "the restart has aborted a saved transaction")
+			})
+		})
+	}
+}
+
+func TestHandOffWorkerOutlastsAFailingStore(t *testing.T) {
+	for name, c := range map[string]struct {
+		readOnly, committerDelay time.Duration
+		lostResponses            int
+	}{
+		"read-only for a minute":     {readOnly: time.Minute},
+		"read-only past the timeout": {readOnly: 11 * time.Minute, committerDelay: 11 * time.Minute},
+		"Save loses its responses":   {lostResponses: 7},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, e *env) {
+				db := &sharedStore{readOnlyUntil: time.Now().Add(c.readOnly), lostResponses: c.lostResponses}
+				e.write("tea", "cake")
+				e.handOffAndCommit(db, "biller-a", c.committerDelay)
+				e.requireCommitted("bills", "tea", "cake")
+				require.Empty(t, db.texts.pending)
 			})
 		})
 	}
@@ -166,4 +221,60 @@ func TestHandOffWorkerOutlastsItsCommitter(t *testing.T) {
 		e.requireCommitted("bills", "tea", "cake")
 		require.Equal(t, []bool{false, true}, db.texts.outcomes, "the first transaction has timed out")
 	})
+}
+
+// claimOrder polls an order with a new member, and returns a session whose open transaction accepts and bills it.
+func (e *env) claimOrder(id string) *txnsession.Session {
+	ctx := e.timeout(time.Minute)
+	consumer, err := shareconsumer.New(e.nc, "shared-billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
+	require.NoError(e.t, err)
+	e.t.Cleanup(func() { _ = consumer.Close(ctx) }) // may report a lost lock
+	batch, err := consumer.Poll(ctx, 1)
+	require.NoError(e.t, err)
+	session := e.initialized(id, txnsession.TransactionTimeout(10*time.Minute))
+	bills := e.begin(session)
+	require.NoError(e.t, consumer.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch.Records...)...))
+	bills.Produce(ctx, &kgo.Record{Topic: "bills", Value: batch.Records[0].Value}, nil)
+	return session
+}
+
+func TestWorkerAbortsAPrepareThatWaitsForAnotherClaim(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		require.NoError(t, setUpGroup(t.Context(), e.nc, "shared-billing"))
+		e.write("tea")
+		second := e.claimOrder("second")
+		e.cluster.LoseShareState("shared-billing")
+		first, err := e.claimOrder("first").Prepare(t.Context())
+		require.NoError(t, err)
+
+		_, err = second.Prepare(e.timeout(time.Minute))
+		require.ErrorIs(t, err, context.DeadlineExceeded, "a committer that waits for both workers would wait forever")
+		require.NoError(t, second.Abort(t.Context()))
+		require.NoError(t, resume(t.Context(), e.nc, first))
+		e.requireCommitted("bills", "tea")
+	})
+}
+
+func TestPreparedClaimMustEndBeforeTheLogChanges(t *testing.T) {
+	for name, billed := range map[string][]string{"ended": {"tea"}, "still prepared": {"tea", "tea"}} {
+		t.Run(name, func(t *testing.T) {
+			withCluster(t, func(t *testing.T, e *env) {
+				require.NoError(t, setUpGroup(t.Context(), e.nc, "shared-billing"))
+				e.write("tea")
+				writer := e.claimOrder("writer")
+				txn, err := writer.Prepare(t.Context())
+				require.NoError(t, err)
+				e.cluster.LoseShareState("shared-billing") // the writer loses its lock, as at a kill
+				if name == "ended" {
+					require.NoError(t, resume(t.Context(), e.nc, txn))
+					require.NoError(t, shareWorker(e.timeout(time.Minute), e.nc)) // reaches a lag of zero
+				}
+				_, err = kadm.NewClient(e.nc.KgoClient()).DeleteTopic(t.Context(), "ktxn-claims")
+				require.NoError(t, err)
+				require.NoError(t, shareWorker(e.timeout(time.Minute), e.nc)) // creates a new claim log
+				require.NoError(t, resume(t.Context(), e.nc, txn))
+				e.requireCommitted("bills", billed...)
+			})
+		})
+	}
 }

@@ -1,6 +1,6 @@
 package doctest_test
 
-// This file has only the worker of docs/share-groups.md, so that the page can show its imports.
+// This file has only the worker of docs/recipes/share-worker.md, so that the page can show its imports.
 
 import (
 	"context"
