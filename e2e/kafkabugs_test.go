@@ -103,7 +103,8 @@ func TestCommandsOfTheGuideGrantTheACLsOfTheRepair(t *testing.T) {
 	commands := regexp.MustCompile(`(?m)^kafka-acls\.sh (.*)$`).FindAllStringSubmatch(names.Replace(string(page)), -1)
 	require.Len(t, commands, 2)
 	for _, command := range commands {
-		require.NoError(t, kafkatest.RunACLTool(l.Ctx(), l.Kafka, strings.Fields(command[1])...))
+		out, err := kafkatest.RunBinScript(l.Ctx(), "", "kafka-acls.sh", strings.Fields(command[1])...)
+		require.NoError(t, err, out)
 	}
 
 	areAllowed := func() bool { return slices.Equal(sendRepairRequests(), []int16{0, 0, 0}) }

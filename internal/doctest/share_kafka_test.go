@@ -48,7 +48,8 @@ func (g *realShareGroup) runFrom(page, script string, oldNew ...string) {
 	line := regexp.MustCompile(regexp.QuoteMeta(script) + " --[^`\n]*").FindString(pages(g.t)[page])
 	require.NotEmpty(g.t, line)
 	oldNew = append(oldNew, "HOST:9092", g.cluster.Seeds()[0], "shared-billing", g.name, "GROUP", g.name, "orders", g.topic)
-	out, err := kafkatest.RunShareScript(g.ctx, strings.NewReplacer(oldNew...).Replace(line))
+	words := strings.Fields(strings.NewReplacer(oldNew...).Replace(line))
+	out, err := kafkatest.RunBinScript(g.ctx, "", words[0], words[1:]...)
 	require.NoError(g.t, err, out)
 }
 

@@ -7,9 +7,11 @@ import (
 
 // binScriptClasses has the main class of each script in Kafka's bin directory that RunBinScript knows.
 var binScriptClasses = map[string]string{
+	"kafka-acls.sh":            "org.apache.kafka.tools.AclCommand",
 	"kafka-configs.sh":         "org.apache.kafka.tools.ConfigCommand",
 	"kafka-consumer-groups.sh": "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand",
 	"kafka-get-offsets.sh":     "org.apache.kafka.tools.GetOffsetShell",
+	"kafka-share-groups.sh":    "org.apache.kafka.tools.consumer.group.ShareGroupCommand",
 	"kafka-transactions.sh":    "org.apache.kafka.tools.TransactionsCommand",
 }
 

@@ -115,7 +115,11 @@ var longServerWaits = list{
 	},
 	"examples/checkout":              {"TestOperatorCanTellFailuresApart"},
 	"examples/recipes/consumergroup": {"TestBillsAreExactOnKafkaThroughFaultsRebalancesAndAKill"},
-	"shareconsumer":                  {"TestGroupContinuesOnceItsTruncatedClaimLogIsRecreated"},
+	"internal/doctest": {
+		"TestBrokerDeadLettersARecordThatAClaimHasCommitted",
+		"TestKafkasScriptsSetUpAndRewindAShareGroup",
+	},
+	"shareconsumer": {"TestGroupContinuesOnceItsTruncatedClaimLogIsRecreated"},
 	"state": {
 		"TestAdviceAboutTheCleanupPolicyHoldsOnKafka",
 		"TestTombstonesMustOutlastABrokersDowntime",
