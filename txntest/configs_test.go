@@ -34,7 +34,7 @@ func TestMaxTimeoutOfTheUserApplies(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t, txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"transaction.max.timeout.ms": "30000"})))
 	r := newRaw(t, c, "id")
-	require.EqualValues(t, 50, r.tryInit().ErrorCode)
+	require.Equal(t, kerr.InvalidTransactionTimeout.Code, r.tryInit().ErrorCode)
 	r.timeout /= 2
 	require.Zero(t, r.tryInit().ErrorCode)
 	require.Equal(t, "30000", brokerConfig(t, c, "transaction.max.timeout.ms"))
@@ -87,7 +87,7 @@ func TestAlteredBrokerConfigsDoNotReachKfake(t *testing.T) {
 
 		alter(adm.AlterBrokerConfigs, "transaction.max.timeout.ms", "50000")
 		require.Equal(t, "50000", brokerConfig(t, c, "transaction.max.timeout.ms"))
-		require.EqualValues(t, 50, r.tryInit().ErrorCode)
+		require.Equal(t, kerr.InvalidTransactionTimeout.Code, r.tryInit().ErrorCode)
 		r.timeout /= 2
 		r.init()
 		alter(adm.AlterBrokerConfigs, "log.retention.ms", "1000001")
@@ -107,7 +107,7 @@ func TestGroupThatForbidsRenewals(t *testing.T) {
 		a.next++
 		require.Zero(t, resp.ErrorCode)
 		p := resp.Topics[0].Partitions[0]
-		require.EqualValues(t, invalidRecordState, p.ErrorCode)
+		require.Equal(t, kerr.InvalidRecordState.Code, p.ErrorCode)
 		require.Contains(t, *p.ErrorMessage, "ene", "it says why")
 		require.Zero(t, a.ack(one(0, accept)))
 	})

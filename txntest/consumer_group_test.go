@@ -131,3 +131,24 @@ func TestMembersThatDieAfterJoiningAreRemoved(t *testing.T) {
 		require.Empty(t, sharers["share"].Members)
 	})
 }
+
+// Kafka converts such a group instead. docs/reference/txntest.md names this difference.
+func TestGroupCannotMixClassicAndKIP848Members(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := oneNode(t, txntest.InMemory())
+		classic := &testGroup{newRaw(t, c, "id"), c.Opts(), "classic"}
+		classic.joiner("a", true, time.Minute, time.Minute).join()
+		modern := &testGroup{newRaw(t, c, "id"), c.Opts(), "modern"}
+		other := modern.heartbeater(nil, time.Minute)
+		other.awaitTopics(1)
+
+		intruder := modern.joiner("b", true, time.Minute, time.Minute)
+		intruder.join()
+		require.Len(t, intruder.joined.Members, 1, "it would assign all partitions to itself")
+		require.Zero(t, other.beat())
+		require.Len(t, other.assigned, 1, "the KIP-848 member keeps them too")
+
+		other.req.Group, other.req.MemberEpoch = classic.name, 0
+		require.Equal(t, kerr.GroupIDNotFound.Code, other.beat())
+	})
+}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -47,11 +48,11 @@ func TestMoveCoordinator(t *testing.T) {
 		require.NoError(t, c.MoveCoordinator("id", to))
 		require.Equal(t, to, coordinatorOf(t, c, "id"))
 		code, _ := r.endTxn(o, true, 5)
-		require.EqualValues(t, 16, code)
-		require.EqualValues(t, 16, r.tryInit().ErrorCode)
-		require.EqualValues(t, 16, r.heartbeat(o))
-		require.EqualValues(t, 16, r.add(o))
-		require.EqualValues(t, 16, r.describe().ErrorCode)
+		require.Equal(t, kerr.NotCoordinator.Code, code)
+		require.Equal(t, kerr.NotCoordinator.Code, r.tryInit().ErrorCode)
+		require.Equal(t, kerr.NotCoordinator.Code, r.heartbeat(o))
+		require.Equal(t, kerr.NotCoordinator.Code, r.add(o))
+		require.Equal(t, kerr.NotCoordinator.Code, r.describe().ErrorCode)
 		r.node = int(to)
 		o = r.init(o)
 		require.NoError(t, c.MoveLeader("t", 0, to))
@@ -92,7 +93,7 @@ func TestNewCoordinatorForgetsPreviousEpoch(t *testing.T) {
 			if r = next; name == "restarted" {
 				r = newRaw(t, c, "id")
 			}
-			require.EqualValues(t, 90, r.tryInit(first).ErrorCode)
+			require.Equal(t, kerr.ProducerFenced.Code, r.tryInit(first).ErrorCode)
 			require.Equal(t, second.plus(1), r.init(second))
 		})
 	}
@@ -207,11 +208,11 @@ func TestTV2RequestPoisonsIDOnTV0Cluster(t *testing.T) {
 			c := oneNode(t, txntest.TransactionVersion(0))
 			r := newRaw(t, c, "id")
 			o := r.init()
-			require.EqualValues(t, 35, poison(r, o))
+			require.Equal(t, kerr.UnsupportedVersion.Code, poison(r, o))
 			code, _ := r.endTxn(o, false, 4)
-			require.EqualValues(t, 51, code)
-			require.EqualValues(t, 51, r.tryInit().ErrorCode)
-			require.EqualValues(t, 51, r.add(o))
+			require.Equal(t, kerr.ConcurrentTransactions.Code, code)
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit().ErrorCode)
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.add(o))
 			require.NoError(t, c.RestartNode(0))
 			r = newRaw(t, c, "id") // without connections from before
 			o = r.init()

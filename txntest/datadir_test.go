@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/ktxn/ktxn/internal/kafka/wire"
@@ -31,7 +32,7 @@ func TestDataDirKeepsTransactions(t *testing.T) {
 	defer c.Close()
 	require.Equal(t, []string{"x"}, committed(t, c))
 	r = newRaw(t, c, "id")
-	require.EqualValues(t, 90, r.tryInit(owner{o.id, o.epoch - 1}).ErrorCode)
+	require.Equal(t, kerr.ProducerFenced.Code, r.tryInit(owner{o.id, o.epoch - 1}).ErrorCode)
 	next := r.init(o)
 	require.Equal(t, o.plus(1), next)
 	r.work(next, 0, "y", 5)

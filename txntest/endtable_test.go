@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 )
 
 // Covers only first responses that do not depend on how fast markers are written.
@@ -28,7 +29,7 @@ func TestEndTxnResponses(t *testing.T) {
 			require.Zero(t, code)
 			require.Equal(t, next, again)
 			code, _ = r.endTxn(o, false, v)
-			require.EqualValues(t, 48, code)
+			require.Equal(t, kerr.InvalidTxnState.Code, code)
 		}},
 		{"abort, again, commit", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
@@ -38,11 +39,11 @@ func TestEndTxnResponses(t *testing.T) {
 			require.Zero(t, code)
 			require.Equal(t, next, again)
 			code, _ = r.endTxn(o, true, v)
-			require.EqualValues(t, 48, code)
+			require.Equal(t, kerr.InvalidTxnState.Code, code)
 		}},
 		{"nothing, commit", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			code, _ := r.endTxn(o, true, v)
-			require.EqualValues(t, 48, code)
+			require.Equal(t, kerr.InvalidTxnState.Code, code)
 		}},
 		{"nothing, abort", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			code, next := r.endTxn(o, false, v)
@@ -51,14 +52,14 @@ func TestEndTxnResponses(t *testing.T) {
 		}},
 		{"nothing, abort", preTV2, func(t *testing.T, r *raw, o owner, v int16) {
 			code, _ := r.endTxn(o, false, v)
-			require.EqualValues(t, 48, code)
+			require.Equal(t, kerr.InvalidTxnState.Code, code)
 		}},
 		{"the next epoch with nothing open", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			r.endTxnUntilDone(o, true, v)
 			r.endTxnUntilDone(o, true, v)
 			code, _ := r.endTxn(o.plus(1), true, v)
-			require.EqualValues(t, 48, code)
+			require.Equal(t, kerr.InvalidTxnState.Code, code)
 			code, next := r.endTxnUntilDone(o.plus(1), false, v)
 			require.Zero(t, code)
 			require.Equal(t, o.plus(2), next)
@@ -68,10 +69,10 @@ func TestEndTxnResponses(t *testing.T) {
 			r.endTxnUntilDone(o, true, v)
 			r.work(o.plus(1), 0, "y", v)
 			code, _ := r.endTxn(o, true, v)
-			require.EqualValues(t, 90, code)
+			require.Equal(t, kerr.ProducerFenced.Code, code)
 			r.endTxnUntilDone(o.plus(1), true, v)
 			code, _ = r.endTxnUntilDone(o, true, v)
-			require.EqualValues(t, 90, code)
+			require.Equal(t, kerr.ProducerFenced.Code, code)
 		}},
 		{"a late copy before TV2 ends the next transaction", preTV2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
@@ -80,45 +81,45 @@ func TestEndTxnResponses(t *testing.T) {
 			code, _ := r.endTxnUntilDone(o, true, v)
 			require.Zero(t, code)
 			code, _ = r.endTxnUntilDone(o, false, v)
-			require.EqualValues(t, 48, code)
+			require.Equal(t, kerr.InvalidTxnState.Code, code)
 		}},
 		{"after another InitProducerId during a transaction", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
-			require.EqualValues(t, 51, r.tryInit().ErrorCode)
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit().ErrorCode)
 			next := r.init()
 			require.Equal(t, o.plus(2), next)
 			for _, who := range []owner{o, o.plus(1)} {
 				for _, commit := range []bool{true, false} {
 					code, _ := r.endTxn(who, commit, v)
-					require.EqualValues(t, 90, code, "%v commit %t", who, commit)
+					require.Equal(t, kerr.ProducerFenced.Code, code, "%v commit %t", who, commit)
 				}
 			}
-			require.EqualValues(t, 47, r.produce(o, 1, "z", 11))
+			require.Equal(t, kerr.InvalidProducerEpoch.Code, r.produce(o, 1, "z", 11))
 		}},
 		{"committed, then another InitProducerId", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			r.endTxnUntilDone(o, true, v)
 			r.init()
 			code, _ := r.endTxnUntilDone(o, true, v)
-			require.EqualValues(t, 90, code)
+			require.Equal(t, kerr.ProducerFenced.Code, code)
 		}},
 		{"strangers", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			code, _ := r.endTxn(owner{o.id + 1, o.epoch}, true, v)
-			require.EqualValues(t, 49, code)
+			require.Equal(t, kerr.InvalidProducerIDMapping.Code, code)
 			code, _ = r.endTxn(o.plus(7), true, v)
-			require.EqualValues(t, 90, code)
+			require.Equal(t, kerr.ProducerFenced.Code, code)
 			other := *r
 			other.id += "-other"
 			code, _ = other.endTxn(o, true, v)
-			require.EqualValues(t, 49, code)
+			require.Equal(t, kerr.InvalidProducerIDMapping.Code, code)
 			code, _ = r.endTxnUntilDone(o, true, v)
 			require.Zero(t, code)
 		}},
 		{"a zombie's InitProducerId with its own epoch", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			next := r.init()
 			require.Equal(t, o.plus(1), next)
-			require.EqualValues(t, 90, r.tryInit(o).ErrorCode)
+			require.Equal(t, kerr.ProducerFenced.Code, r.tryInit(o).ErrorCode)
 			require.Equal(t, next.plus(1), r.init(next))
 			require.Equal(t, next.plus(1), r.init(next), "a retry after a lost response")
 		}},
@@ -134,34 +135,34 @@ func TestEndTxnResponses(t *testing.T) {
 		}},
 		{"its own InitProducerId during a transaction", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
-			require.EqualValues(t, 51, r.tryInit(o).ErrorCode)
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit(o).ErrorCode)
 			require.Equal(t, o.plus(1), r.init(o))
 		}},
 		{"its own InitProducerId during a transaction", preTV2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
-			require.EqualValues(t, 51, r.tryInit(o).ErrorCode)
-			require.EqualValues(t, 90, r.initError(o))
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit(o).ErrorCode)
+			require.Equal(t, kerr.ProducerFenced.Code, r.initError(o))
 			require.Equal(t, "CompleteAbort", r.describe().State)
 			require.Equal(t, o.plus(1), ownerOf(r.describe()))
 		}},
 		{"a zombie's InitProducerId during a transaction", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			next := r.init(r.init())
 			r.work(next, 0, "x", v)
-			require.EqualValues(t, 51, r.tryInit(o).ErrorCode, "it aborts what is not its own")
-			require.EqualValues(t, 90, r.initError(o))
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit(o).ErrorCode, "it aborts what is not its own")
+			require.Equal(t, kerr.ProducerFenced.Code, r.initError(o))
 			require.Equal(t, "CompleteAbort", r.describe().State)
 			require.Equal(t, next.plus(1), ownerOf(r.describe()))
 			code, _ := r.endTxn(next, true, v)
-			require.Contains(t, map[int16][]int16{preTV2: {90}, tv2: {48}}[v], code)
+			require.Contains(t, map[int16][]int16{preTV2: {kerr.ProducerFenced.Code}, tv2: {kerr.InvalidTxnState.Code}}[v], code)
 		}},
 		{"an InitProducerId from the future during a transaction", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
-			require.EqualValues(t, 51, r.tryInit(o.plus(1)).ErrorCode)
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit(o.plus(1)).ErrorCode)
 			require.Equal(t, o.plus(2), r.init(o.plus(1)))
 		}},
 		{"InitProducerId without an identity during a transaction", anyTV, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
-			require.EqualValues(t, 90, r.tryInit(owner{o.id + 1, o.epoch}).ErrorCode)
+			require.Equal(t, kerr.ProducerFenced.Code, r.tryInit(owner{o.id + 1, o.epoch}).ErrorCode)
 			require.Equal(t, "Ongoing", r.describe().State)
 		}},
 		{"InitProducerId after the timeout", anyTV, func(t *testing.T, r *raw, _ owner, v int16) {
@@ -171,7 +172,7 @@ func TestEndTxnResponses(t *testing.T) {
 			require.Eventually(t, func() bool { return r.describe().State == "CompleteAbort" },
 				20*time.Second, 20*time.Millisecond, "the coordinator aborts it")
 			if v == preTV2 {
-				require.EqualValues(t, 90, r.tryInit(o).ErrorCode)
+				require.Equal(t, kerr.ProducerFenced.Code, r.tryInit(o).ErrorCode)
 			} else {
 				require.Equal(t, o.plus(1), r.init(o))
 			}
@@ -183,11 +184,11 @@ func TestEndTxnResponses(t *testing.T) {
 			first := other.init(held)
 			require.NotEqual(t, o.id, first.id)
 			require.Zero(t, first.epoch)
-			require.EqualValues(t, 90, other.initError(held))
+			require.Equal(t, kerr.ProducerFenced.Code, other.initError(held))
 		}},
 		{"half an identity", anyTV, func(t *testing.T, r *raw, o owner, _ int16) {
-			require.EqualValues(t, 42, r.tryInit(owner{o.id, -1}).ErrorCode)
-			require.EqualValues(t, 42, r.tryInit(owner{-1, o.epoch}).ErrorCode)
+			require.Equal(t, kerr.InvalidRequest.Code, r.tryInit(owner{o.id, -1}).ErrorCode)
+			require.Equal(t, kerr.InvalidRequest.Code, r.tryInit(owner{-1, o.epoch}).ErrorCode)
 		}},
 		{"offsets", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			require.Eventually(t, func() bool { return commitOffset(r, o, 5, 1) == 0 },
@@ -200,9 +201,9 @@ func TestEndTxnResponses(t *testing.T) {
 		}},
 		{"offsets of a group that was not added", preTV2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
-			require.Eventually(t, func() bool { return commitOffset(r, o, 4, 1) == 120 },
+			require.Eventually(t, func() bool { return commitOffset(r, o, 4, 1) == kerr.TransactionAbortable.Code },
 				20*time.Second, 20*time.Millisecond, "the group's coordinator rejects them")
-			require.EqualValues(t, 48, commitOffset(r, o, 3, 1))
+			require.Equal(t, kerr.InvalidTxnState.Code, commitOffset(r, o, 3, 1))
 		}},
 		{"states", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			require.Equal(t, "Empty", r.describe().State)
@@ -225,13 +226,13 @@ func TestEndTxnResponses(t *testing.T) {
 			require.EqualValues(t, 30_000, s.TimeoutMillis)
 			other := *r
 			other.id += "-other"
-			require.EqualValues(t, 105, other.describe().ErrorCode)
+			require.Equal(t, kerr.TransactionalIDNotFound.Code, other.describe().ErrorCode)
 		}},
 		{"a rejected Produce has registered its partition", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			r.work(o, 0, "x", v)
 			r.endTxnUntilDone(o, true, v)
 			r.endTxnUntilDone(o, true, v)
-			require.EqualValues(t, 45, r.produce(o.plus(1), 5, "y", 12))
+			require.Equal(t, kerr.OutOfOrderSequenceNumber.Code, r.produce(o.plus(1), 5, "y", 12))
 			s := r.describe()
 			require.Equal(t, "Ongoing", s.State)
 			require.Len(t, s.Topics, 1)
@@ -240,7 +241,7 @@ func TestEndTxnResponses(t *testing.T) {
 			require.Equal(t, o.plus(2), next)
 		}},
 		{"a Produce that is too large has registered its partition", tv2, func(t *testing.T, r *raw, o owner, v int16) {
-			require.EqualValues(t, 10, r.produce(o, 0, strings.Repeat("x", 2<<20), 12))
+			require.Equal(t, kerr.MessageTooLarge.Code, r.produce(o, 0, strings.Repeat("x", 2<<20), 12))
 			require.Equal(t, "Ongoing", r.describe().State)
 			code, _ := r.endTxnUntilDone(o, true, v)
 			require.Zero(t, code)
@@ -248,30 +249,30 @@ func TestEndTxnResponses(t *testing.T) {
 		{"a Produce that is corrupt has registered its partition", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			batch := encode(o, 0, "x")
 			batch[len(batch)-2]++
-			require.EqualValues(t, 2, r.produceBatch(batch, 12))
+			require.Equal(t, kerr.CorruptMessage.Code, r.produceBatch(batch, 12))
 			require.Equal(t, "Ongoing", r.describe().State)
 		}},
 		{"a Produce to no partition has registered nothing", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			other := *r
 			other.topic += "-other"
-			require.EqualValues(t, 3, other.produce(o, 0, "x", 12))
+			require.Equal(t, kerr.UnknownTopicOrPartition.Code, other.produce(o, 0, "x", 12))
 			require.Equal(t, "Empty", r.describe().State)
 		}},
 		{"rejected offsets have registered their group", tv2, func(t *testing.T, r *raw, o owner, v int16) {
-			require.Eventually(t, func() bool { return commitOffsetAs(r, o, 5, 1, "nobody") == 22 },
+			require.Eventually(t, func() bool { return commitOffsetAs(r, o, 5, 1, "nobody") == kerr.IllegalGeneration.Code },
 				20*time.Second, 20*time.Millisecond, "the group's coordinator rejects them")
 			require.Equal(t, "Ongoing", r.describe().State)
 			code, _ := r.endTxnUntilDone(o, true, v)
 			require.Zero(t, code)
 		}},
 		{"unregistered Produce", preTV2, func(t *testing.T, r *raw, o owner, _ int16) {
-			require.EqualValues(t, 120, r.produce(o, 0, "x", 11))
+			require.Equal(t, kerr.TransactionAbortable.Code, r.produce(o, 0, "x", 11))
 		}},
 		{"timeout out of range", anyTV, func(t *testing.T, r *raw, _ owner, _ int16) {
 			r.timeout = 16 * time.Minute
-			require.EqualValues(t, 50, r.tryInit().ErrorCode)
+			require.Equal(t, kerr.InvalidTransactionTimeout.Code, r.tryInit().ErrorCode)
 			r.timeout = 0
-			require.EqualValues(t, 50, r.tryInit().ErrorCode)
+			require.Equal(t, kerr.InvalidTransactionTimeout.Code, r.tryInit().ErrorCode)
 		}},
 	} {
 		for _, be := range backends {

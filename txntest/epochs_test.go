@@ -2,10 +2,12 @@ package txntest_test
 
 import (
 	"fmt"
+	"strconv"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -34,10 +36,10 @@ func TestNewProducerIDAfterTheLastEpoch(t *testing.T) {
 
 	for _, zombie := range []owner{o, last.plus(-1)} {
 		code, _ = old.endTxn(zombie, true, 5)
-		require.EqualValues(t, 49, code)
-		require.EqualValues(t, 47, old.produce(zombie, 1, "x", 12), "the partition knows the producer ID")
-		require.EqualValues(t, 49, commitOffset(old, zombie, 5, 1))
-		require.EqualValues(t, 90, old.tryInit(zombie).ErrorCode)
+		require.Equal(t, kerr.InvalidProducerIDMapping.Code, code)
+		require.Equal(t, kerr.InvalidProducerEpoch.Code, old.produce(zombie, 1, "x", 12), "the partition knows the producer ID")
+		require.Equal(t, kerr.InvalidProducerIDMapping.Code, commitOffset(old, zombie, 5, 1))
+		require.Equal(t, kerr.ProducerFenced.Code, old.tryInit(zombie).ErrorCode)
 	}
 	require.Equal(t, next, ownerOf(old.describe()))
 	require.Equal(t, []string{"last"}, committed(t, c))
@@ -76,6 +78,18 @@ func (s *transcript) name(o owner) string {
 	return s.name(o)
 }
 
+// codeName returns Kafka's name for an error code. kerr names every code that it does not know
+// UNKNOWN_SERVER_ERROR, so those are returned as numbers.
+func codeName(code int16) string {
+	switch err := kerr.TypedErrorForCode(code); {
+	case err == nil:
+		return "ok"
+	case err.Code == code:
+		return err.Message
+	}
+	return strconv.Itoa(int(code))
+}
+
 func (s *transcript) logf(format string, args ...any) {
 	s.lines = append(s.lines, fmt.Sprintf(format, args...))
 }
@@ -91,17 +105,17 @@ func (s *transcript) logInit(held ...owner) {
 	if len(held) > 0 {
 		as = s.name(held[0])
 	}
-	s.logf("init as %s: %d %s", as, code, s.name(got))
+	s.logf("init as %s: %s %s", as, codeName(code), s.name(got))
 }
 
 func (s *transcript) logEndTxn(o owner, commit bool) owner {
 	code, next := s.endTxnUntilDone(o, commit, 5)
-	s.logf("end %s commit %t: %d %s", s.name(o), commit, code, s.name(next))
+	s.logf("end %s commit %t: %s %s", s.name(o), commit, codeName(code), s.name(next))
 	return next
 }
 
 func (s *transcript) logProduce(o owner) {
-	s.logf("produce as %s: %d", s.name(o), untilReady(s.t, func() int16 { return s.produce(o, 0, "x", 12) }))
+	s.logf("produce as %s: %s", s.name(o), codeName(untilReady(s.t, func() int16 { return s.produce(o, 0, "x", 12) })))
 }
 
 func (s *transcript) logState() {
@@ -134,12 +148,12 @@ func TestLastEpochs(t *testing.T) {
 			s.logInit(p)
 			s.logInit(p.plus(1))
 		}, []string{
-			"init as A/32764: 0 A/32765",
-			"init as A/32764: 0 A/32765",
-			"init as A/32765: 0 A/32766",
+			"init as A/32764: ok A/32765",
+			"init as A/32764: ok A/32765",
+			"init as A/32765: ok A/32766",
 			"Empty A/32766",
-			"init as A/32765: -1 -",
-			"init as A/32766: 0 B/0",
+			"init as A/32765: UNKNOWN_SERVER_ERROR -",
+			"init as A/32766: ok B/0",
 		}},
 		{"the successor takes another producer ID", 32765, func(s *transcript, o owner) {
 			s.logProduce(o)
@@ -147,14 +161,14 @@ func TestLastEpochs(t *testing.T) {
 			s.logState()
 			s.logEndTxn(o, true)
 			s.logProduce(o)
-			s.logf("offsets: %d", commitOffset(s.raw, o, 5, 1))
+			s.logf("offsets: %s", codeName(commitOffset(s.raw, o, 5, 1)))
 		}, []string{
-			"produce as A/32765: 0",
-			"init as nobody: 0 B/0",
+			"produce as A/32765: ok",
+			"init as nobody: ok B/0",
 			"Empty B/0",
-			"end A/32765 commit true: 49 -",
-			"produce as A/32765: 47",
-			"offsets: 49",
+			"end A/32765 commit true: INVALID_PRODUCER_ID_MAPPING -",
+			"produce as A/32765: INVALID_PRODUCER_EPOCH",
+			"offsets: INVALID_PRODUCER_ID_MAPPING",
 		}},
 		{"its own init over the open transaction", 32765, func(s *transcript, o owner) {
 			s.logProduce(o)
@@ -163,10 +177,10 @@ func TestLastEpochs(t *testing.T) {
 			s.logInit()
 			s.logState()
 		}, []string{
-			"produce as A/32765: 0",
-			"init as A/32765: -1 -",
+			"produce as A/32765: ok",
+			"init as A/32765: UNKNOWN_SERVER_ERROR -",
 			"CompleteAbort A/32766",
-			"init as nobody: 0 B/0",
+			"init as nobody: ok B/0",
 			"Empty B/0",
 		}},
 		{"a timeout before the last epoch", 32765, func(s *transcript, o owner) {
@@ -177,12 +191,12 @@ func TestLastEpochs(t *testing.T) {
 			s.logInit()
 			s.logState()
 		}, []string{
-			"produce as A/32765: 0",
+			"produce as A/32765: ok",
 			"CompleteAbort A/32766",
-			"end A/32765 commit true: 48 -",
-			"init as A/32765: -1 -",
+			"end A/32765 commit true: INVALID_TXN_STATE -",
+			"init as A/32765: UNKNOWN_SERVER_ERROR -",
 			"CompleteAbort A/32766",
-			"init as nobody: 0 B/0",
+			"init as nobody: ok B/0",
 			"Empty B/0",
 		}},
 		{"a timeout at the last epoch", 32766, func(s *transcript, o owner) {
@@ -193,12 +207,12 @@ func TestLastEpochs(t *testing.T) {
 			s.logInit()
 			s.logState()
 		}, []string{
-			"produce as A/32766: 0",
+			"produce as A/32766: ok",
 			"CompleteAbort B/0",
-			"end A/32766 commit true: 48 -",
-			"init as A/32766: 0 B/0",
+			"end A/32766 commit true: INVALID_TXN_STATE -",
+			"init as A/32766: ok B/0",
 			"Empty B/0",
-			"init as nobody: 0 B/1",
+			"init as nobody: ok B/1",
 			"Empty B/1",
 		}},
 		{"a timeout at the last epoch, then an abort", 32766, func(s *transcript, o owner) {
@@ -208,12 +222,12 @@ func TestLastEpochs(t *testing.T) {
 			s.logProduce(next)
 			s.logEndTxn(next, true)
 		}, []string{
-			"produce as A/32766: 0",
+			"produce as A/32766: ok",
 			"CompleteAbort B/0",
-			"end A/32766 commit false: 0 B/0",
+			"end A/32766 commit false: ok B/0",
 			"CompleteAbort B/0",
-			"produce as B/0: 0",
-			"end B/0 commit true: 0 B/1",
+			"produce as B/0: ok",
+			"end B/0 commit true: ok B/1",
 		}},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -1,10 +1,12 @@
 package txntest_test
 
 import (
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -29,7 +31,7 @@ func TestInject(t *testing.T) {
 		{"cut after", txntest.Fault{Action: txntest.CutAfter}, false, 0, true},
 		{"delay", txntest.Fault{Action: txntest.Delay, Delay: 20 * time.Millisecond}, true, 0, true},
 		{"duplicate", txntest.Fault{Action: txntest.Duplicate}, true, 0, true},
-		{"Answer", txntest.Fault{Action: txntest.Answer, Code: 51}, true, 51, false},
+		{"Answer", txntest.Fault{Action: txntest.Answer, Code: kerr.ConcurrentTransactions.Code}, true, kerr.ConcurrentTransactions.Code, false},
 	} {
 		t.Run(a.name, func(t *testing.T) {
 			c := oneNode(t)
@@ -91,8 +93,8 @@ func TestInjectSkipsTimesAndRemoves(t *testing.T) {
 	t.Parallel()
 	c := txntest.NewCluster(t, txntest.KIP1309())
 	r := newRaw(t, c, "id")
-	other := c.Inject(txntest.Fault{Key: wire.TxnHeartbeatKey, Node: 1, Times: -1, Action: txntest.Answer, Code: 1})
-	inj := c.Inject(txntest.Fault{Key: wire.TxnHeartbeatKey, Node: 0, Skip: 1, Times: 2, Action: txntest.Answer, Code: 7})
+	other := c.Inject(txntest.Fault{Key: wire.TxnHeartbeatKey, Node: 1, Times: -1, Action: txntest.Answer, Code: kerr.OffsetOutOfRange.Code})
+	inj := c.Inject(txntest.Fault{Key: wire.TxnHeartbeatKey, Node: 0, Skip: 1, Times: 2, Action: txntest.Answer, Code: kerr.RequestTimedOut.Code})
 	codes := func(node int) []int16 {
 		r.node = node
 		var codes []int16
@@ -102,11 +104,11 @@ func TestInjectSkipsTimesAndRemoves(t *testing.T) {
 		return codes
 	}
 	here := codes(0)
-	require.Equal(t, []int16{here[0], 7, 7, here[0]}, here)
-	require.Equal(t, []int16{1, 1, 1, 1}, codes(1))
+	require.Equal(t, []int16{here[0], kerr.RequestTimedOut.Code, kerr.RequestTimedOut.Code, here[0]}, here)
+	require.Equal(t, slices.Repeat([]int16{kerr.OffsetOutOfRange.Code}, 4), codes(1))
 	require.Equal(t, 2, inj.Hits())
 	other.Remove()
-	require.NotContains(t, codes(1), int16(1))
+	require.NotContains(t, codes(1), kerr.OffsetOutOfRange.Code)
 	require.Equal(t, 4, other.Hits())
 
 	bad := c.Inject(txntest.Fault{Key: -1, Node: -1})

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/txntest"
@@ -24,7 +25,7 @@ func (r *raw) coordinator() int32 {
 // the next transaction's commit for a retry of the previous one.
 func TestWokenNodeRespondsFromItsSnapshot(t *testing.T) {
 	t.Parallel()
-	for version, toCommit := range map[int16]int16{5: 48, 4: 0} {
+	for version, toCommit := range map[int16]int16{5: kerr.InvalidTxnState.Code, 4: 0} {
 		t.Run("EndTxn v"+strconv.Itoa(int(version)), func(t *testing.T) {
 			c := txntest.NewCluster(t, txntest.SeedTopics(1, "t"), txntest.TransactionVersion(2*(version-4)))
 			require.NoError(t, c.MoveCoordinator("id", 1))
@@ -65,7 +66,7 @@ func TestWokenNodeRespondsFromItsSnapshot(t *testing.T) {
 			require.Equal(t, toCommit, <-codes)
 			require.Equal(t, "CompleteCommit", one.describe().State)
 			require.Equal(t, o, ownerOf(one.describe()))
-			require.EqualValues(t, 16, one.describe().ErrorCode, "it has learned that another node coordinates the ID")
+			require.Equal(t, kerr.NotCoordinator.Code, one.describe().ErrorCode, "it has learned that another node coordinates the ID")
 			require.EqualValues(t, 2, two.coordinator())
 			require.Equal(t, "Ongoing", two.describe().State)
 			code, _ = two.endTxn(o, true, version)
@@ -87,13 +88,13 @@ func TestWokenNodeWritesNothing(t *testing.T) {
 	require.NoError(t, c.FreezeNode(1))
 	require.NoError(t, c.WakeNode(1, -1))
 	code, _ := r.endTxn(o, true, 5)
-	require.EqualValues(t, 16, code)
-	require.EqualValues(t, 16, r.tryInit().ErrorCode)
-	require.EqualValues(t, 16, r.add(o))
+	require.Equal(t, kerr.NotCoordinator.Code, code)
+	require.Equal(t, kerr.NotCoordinator.Code, r.tryInit().ErrorCode)
+	require.Equal(t, kerr.NotCoordinator.Code, r.add(o))
 	require.Equal(t, "Ongoing", r.describe().State)
 	require.Len(t, r.describe().Topics, 1)
 	code, _ = r.endTxn(o.plus(1), true, 5)
-	require.EqualValues(t, 90, code)
+	require.Equal(t, kerr.ProducerFenced.Code, code)
 	require.EqualValues(t, 1, r.coordinator())
 	r.node = 2
 	require.EqualValues(t, 2, r.coordinator())

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/ktxn/ktxn/internal/kafka/wire"
 	"github.com/ktxn/ktxn/txntest"
@@ -34,9 +35,9 @@ func TestSessionTimeoutAbortsTheTransaction(t *testing.T) {
 	require.Zero(t, r.produce(o, 1, "y", 12), "a Produce is no heartbeat")
 	c.Advance(10 * time.Second)
 	require.Equal(t, "CompleteAbort", r.describe().State)
-	require.EqualValues(t, 120, r.heartbeat(o), "the owner must abort and can then continue")
+	require.Equal(t, kerr.TransactionAbortable.Code, r.heartbeat(o), "the owner must abort and can then continue")
 	code, next := r.endTxn(o, true, 5)
-	require.EqualValues(t, 48, code)
+	require.Equal(t, kerr.InvalidTxnState.Code, code)
 	require.Zero(t, next.id+1)
 	code, next = r.endTxn(o, false, 5)
 	require.Zero(t, code)
@@ -54,12 +55,12 @@ func TestHeartbeatResponses(t *testing.T) {
 	t.Parallel()
 	c := oneNode(t, txntest.KIP1309())
 	r := newRaw(t, c, "id")
-	require.EqualValues(t, 49, r.heartbeat(owner{1, 0}), "the ID has no owner")
+	require.Equal(t, kerr.InvalidProducerIDMapping.Code, r.heartbeat(owner{1, 0}), "the ID has no owner")
 	o := r.init()
-	require.EqualValues(t, 49, r.heartbeat(owner{o.id + 1, o.epoch}))
-	require.EqualValues(t, 90, r.heartbeat(o.plus(1)))
+	require.Equal(t, kerr.InvalidProducerIDMapping.Code, r.heartbeat(owner{o.id + 1, o.epoch}))
+	require.Equal(t, kerr.ProducerFenced.Code, r.heartbeat(o.plus(1)))
 	n := r.init()
-	require.EqualValues(t, 90, r.heartbeat(o), "fenced")
+	require.Equal(t, kerr.ProducerFenced.Code, r.heartbeat(o), "fenced")
 	r.work(n, 0, "x", 5)
 	resume := c.StallMarkers()
 	code, _ := r.endTxn(n, true, 5)

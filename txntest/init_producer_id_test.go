@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 
 	"github.com/ktxn/ktxn/txntest"
@@ -37,9 +38,9 @@ func TestKeepPrepared(t *testing.T) {
 
 			for _, old := range []owner{o, o.plus(1)} {
 				code, _ := r.endTxn(old, commit, v)
-				require.EqualValues(t, 90, code)
-				require.EqualValues(t, 47, r.produce(old, 1, "zombie", 12))
-				require.EqualValues(t, 90, r.add(old))
+				require.Equal(t, kerr.ProducerFenced.Code, code)
+				require.Equal(t, kerr.InvalidProducerEpoch.Code, r.produce(old, 1, "zombie", 12))
+				require.Equal(t, kerr.ProducerFenced.Code, r.add(old))
 			}
 			require.Empty(t, committed(t, c))
 
@@ -54,7 +55,7 @@ func TestKeepPrepared(t *testing.T) {
 			require.Zero(t, code, "an end may be repeated")
 			require.Equal(t, next, again)
 			code, _ = r.endTxn(recovered, !commit, v)
-			require.EqualValues(t, 48, code)
+			require.Equal(t, kerr.InvalidTxnState.Code, code)
 			if v < 5 {
 				next = recovered
 			} else {
@@ -104,11 +105,11 @@ func TestRecoveredTransactionAcceptsNoWork(t *testing.T) {
 	r.work(o, 0, "a", 5)
 	r.edit = keep
 	n := identityOf(r.tryInit())
-	require.EqualValues(t, 48, r.produce(n, 0, "b", 12))
-	require.EqualValues(t, 48, r.add(n))
-	require.EqualValues(t, 48, addOffsets(r, n))
-	require.EqualValues(t, 48, commitOffset(r, n, 5, 3))
-	require.EqualValues(t, 47, commitOffset(r, o, 5, 4))
+	require.Equal(t, kerr.InvalidTxnState.Code, r.produce(n, 0, "b", 12))
+	require.Equal(t, kerr.InvalidTxnState.Code, r.add(n))
+	require.Equal(t, kerr.InvalidTxnState.Code, addOffsets(r, n))
+	require.Equal(t, kerr.InvalidTxnState.Code, commitOffset(r, n, 5, 3))
+	require.Equal(t, kerr.InvalidProducerEpoch.Code, commitOffset(r, o, 5, 4))
 	require.Zero(t, r.heartbeat(n))
 	code, _ := r.endTxn(n, true, 5)
 	require.Zero(t, code)
@@ -147,9 +148,9 @@ func TestTwoPhaseCommitWithoutTheOption(t *testing.T) {
 	o := r.init()
 	r.work(o, 0, "x", 5)
 	r.edit = twoPhase
-	require.EqualValues(t, 53, r.tryInit().ErrorCode)
+	require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, r.tryInit().ErrorCode)
 	r.edit = keep
-	require.EqualValues(t, 35, r.tryInit().ErrorCode)
+	require.Equal(t, kerr.UnsupportedVersion.Code, r.tryInit().ErrorCode)
 	require.Equal(t, "Ongoing", r.describe().State, "left alone")
 }
 
@@ -169,7 +170,7 @@ func TestTransactionTimeouts(t *testing.T) {
 		if v == 5 {
 			for _, who := range []owner{o, o.plus(1)} {
 				code, _ := r.endTxn(who, true, v)
-				require.EqualValues(t, 48, code)
+				require.Equal(t, kerr.InvalidTxnState.Code, code)
 			}
 			code, next := r.endTxn(o, false, v)
 			require.Zero(t, code)
@@ -177,10 +178,10 @@ func TestTransactionTimeouts(t *testing.T) {
 		} else {
 			for _, commit := range []bool{true, false} {
 				code, _ := r.endTxn(o, commit, v)
-				require.EqualValues(t, 90, code)
+				require.Equal(t, kerr.ProducerFenced.Code, code)
 			}
 		}
-		require.EqualValues(t, 47, r.produce(o, 1, "y", 12))
+		require.Equal(t, kerr.InvalidProducerEpoch.Code, r.produce(o, 1, "y", 12))
 		require.Equal(t, o.plus(1), r.init(o), "the owner recovers")
 
 		r.edit = twoPhase
@@ -201,10 +202,10 @@ func TestAbortWithoutEpochBump(t *testing.T) {
 	r := newRaw(t, c, "id")
 	o := r.init()
 	require.Zero(t, r.add(o))
-	require.Equal(t, int16(51), r.tryInit().ErrorCode)
+	require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit().ErrorCode)
 	require.Zero(t, r.add(o), "the owner is not fenced yet")
 	require.Equal(t, o.plus(1), r.init())
-	require.Equal(t, int16(90), r.add(o))
+	require.Equal(t, kerr.ProducerFenced.Code, r.add(o))
 
 	_, err := txntest.Start(txntest.AbortWithoutEpochBump(), txntest.TransactionVersion(2))
 	require.ErrorContains(t, err, "cannot be combined")

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -68,7 +69,7 @@ func TestKfakeLetsZombiesRecover(t *testing.T) {
 	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
 		r.init()
-		require.EqualValues(t, pick(proxied, 90, 0), r.tryInit(o).ErrorCode)
+		require.Equal(t, pick(proxied, kerr.ProducerFenced.Code, 0), r.tryInit(o).ErrorCode)
 	})
 }
 
@@ -78,7 +79,7 @@ func TestKfakeBeginsTransactionsForZombies(t *testing.T) {
 	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
 		r.init()
-		require.EqualValues(t, 47, r.produce(o, 0, "x", 12))
+		require.Equal(t, kerr.InvalidProducerEpoch.Code, r.produce(o, 0, "x", 12))
 		require.Equal(t, pick(proxied, "Empty", "Ongoing"), r.describe().State)
 	})
 }
@@ -87,7 +88,7 @@ func TestKfakeTakesOverLaterEpochs(t *testing.T) {
 	t.Parallel()
 	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
-		require.EqualValues(t, pick(proxied, 47, 0), r.produce(o.plus(5), 0, "x", 12))
+		require.Equal(t, pick(proxied, kerr.InvalidProducerEpoch.Code, 0), r.produce(o.plus(5), 0, "x", 12))
 		require.EqualValues(t, pick(proxied, 0, 5), r.describe().ProducerEpoch)
 	})
 }
@@ -101,12 +102,12 @@ func TestKfakeMistakesEndTxn(t *testing.T) {
 		r.work(o, 0, "x", 5)
 		r.endTxn(o, true, 5)
 		code, _ := r.endTxn(o.plus(1), true, 5)
-		require.EqualValues(t, pick(proxied, 48, 0), code)
+		require.Equal(t, pick(proxied, kerr.InvalidTxnState.Code, 0), code)
 		o = r.init()
 		r.work(o, 0, "y", 5)
 		r.init()
 		code, _ = r.endTxn(o, false, 5)
-		require.EqualValues(t, pick(proxied, 90, 0), code)
+		require.Equal(t, pick(proxied, kerr.ProducerFenced.Code, 0), code)
 	})
 }
 
@@ -118,7 +119,7 @@ func TestKfakeAcceptsForeignProducerIDs(t *testing.T) {
 		other := *r
 		other.id = "other"
 		code, _ := other.endTxn(o, true, 5)
-		require.EqualValues(t, pick(proxied, 49, 0), code)
+		require.Equal(t, pick(proxied, kerr.InvalidProducerIDMapping.Code, 0), code)
 	})
 }
 
@@ -142,7 +143,7 @@ func TestKfakeAbortsInline(t *testing.T) {
 	t.Parallel()
 	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		r.work(r.init(), 0, "x", 5)
-		require.EqualValues(t, pick(proxied, 51, 0), r.tryInit().ErrorCode)
+		require.Equal(t, pick(proxied, kerr.ConcurrentTransactions.Code, 0), r.tryInit().ErrorCode)
 	})
 }
 
@@ -150,7 +151,7 @@ func TestKfakeCodeForUnregisteredPartitions(t *testing.T) {
 	t.Parallel()
 	both(t, func(t *testing.T, r *raw, _ func(int32), proxied bool) {
 		o := r.init()
-		require.EqualValues(t, pick(proxied, 120, 48), r.produce(o, 0, "x", 11))
+		require.Equal(t, pick(proxied, kerr.TransactionAbortable.Code, kerr.InvalidTxnState.Code), r.produce(o, 0, "x", 11))
 	})
 }
 

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -84,7 +85,7 @@ func (r *raw) init(held ...owner) owner {
 	var resp *wire.InitProducerIDResponse
 	require.Eventually(r.t, func() bool {
 		resp = r.tryInit(held...)
-		return resp.ErrorCode != 51 && resp.ErrorCode != 14 && resp.ErrorCode != 16
+		return resp.ErrorCode != kerr.ConcurrentTransactions.Code && resp.ErrorCode != kerr.CoordinatorLoadInProgress.Code && resp.ErrorCode != kerr.NotCoordinator.Code
 	}, 20*time.Second, 5*time.Millisecond, "InitProducerId stays busy")
 	require.Zero(r.t, resp.ErrorCode)
 	return owner{resp.ProducerID, resp.ProducerEpoch}
@@ -95,7 +96,7 @@ func (r *raw) initError(held owner) (code int16) {
 	r.t.Helper()
 	require.Eventually(r.t, func() bool {
 		code = r.tryInit(held).ErrorCode
-		return code != 51
+		return code != kerr.ConcurrentTransactions.Code
 	}, 20*time.Second, 5*time.Millisecond, "InitProducerId stays busy")
 	return code
 }
@@ -130,7 +131,7 @@ func (r *raw) endTxnUntilDone(o owner, commit bool, version int16) (int16, owner
 	)
 	require.Eventually(r.t, func() bool {
 		code, next = r.endTxn(o, commit, version)
-		return code != 51
+		return code != kerr.ConcurrentTransactions.Code
 	}, 20*time.Second, 5*time.Millisecond, "EndTxn stays busy")
 	return code, next
 }
@@ -153,7 +154,7 @@ func (r *raw) work(o owner, sequence int32, value string, version int16) {
 	if version < 5 {
 		require.Eventually(r.t, func() bool {
 			code := r.add(o)
-			require.Contains(r.t, []int16{0, 51}, code)
+			require.Contains(r.t, []int16{0, kerr.ConcurrentTransactions.Code}, code)
 			return code == 0
 		}, 20*time.Second, 5*time.Millisecond, "AddPartitionsToTxn stays busy")
 		require.Zero(r.t, r.produce(o, sequence, value, 11))
@@ -161,7 +162,7 @@ func (r *raw) work(o owner, sequence int32, value string, version int16) {
 	}
 	require.Eventually(r.t, func() bool {
 		code := r.produce(o, sequence, value, 12)
-		require.Contains(r.t, []int16{0, 51}, code)
+		require.Contains(r.t, []int16{0, kerr.ConcurrentTransactions.Code}, code)
 		return code == 0
 	}, 20*time.Second, 5*time.Millisecond, "Produce stays busy")
 }

@@ -110,7 +110,7 @@ func TestOffsetsTooLargeForTheLog(t *testing.T) {
 		return r.call(capped{req, 5}).(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 	}
 	for range 3 {
-		require.EqualValues(t, -1, commit(300))
+		require.Equal(t, kerr.UnknownServerError.Code, commit(300))
 	}
 	require.Equal(t, "Ongoing", r.describe().State)
 	require.Zero(t, commit(200))

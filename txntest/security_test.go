@@ -56,7 +56,7 @@ func TestTLSAndSASL(t *testing.T) {
 			c := txntest.NewCluster(t, txntest.SeedTopics(1, "t"), txntest.KIP1309(), txntest.TLS(certificate(t)),
 				txntest.Superuser(method, "admin", "secret"), txntest.KfakeOpts(kfake.EnableACLs()))
 			cl := kgoClient(t, c, kgo.TransactionalID("id"), kgo.DefaultProduceTopic("t"))
-			inj := c.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: -1, Action: txntest.Answer, Code: 14})
+			inj := c.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: -1, Action: txntest.Answer, Code: kerr.CoordinatorLoadInProgress.Code})
 			require.NoError(t, cl.BeginTransaction())
 			require.NoError(t, cl.ProduceSync(ctxOf(t), kgo.StringRecord("x")).FirstErr())
 			require.NoError(t, cl.EndTransaction(ctxOf(t), kgo.TryCommit))
@@ -130,11 +130,11 @@ func TestTwoPhaseCommitNeedsItsACL(t *testing.T) {
 		acls        []kfake.ACL
 		plain, with int16
 	}{
-		{"nothing", nil, 53, 53},
-		{"WRITE", []kfake.ACL{acl(write, true)}, 0, 53},
+		{"nothing", nil, kerr.TransactionalIDAuthorizationFailed.Code, kerr.TransactionalIDAuthorizationFailed.Code},
+		{"WRITE", []kfake.ACL{acl(write, true)}, 0, kerr.TransactionalIDAuthorizationFailed.Code},
 		{"both", []kfake.ACL{acl(write, true), acl(twoPC, true)}, 0, 0},
 		{"ALL", []kfake.ACL{acl(all, true)}, 0, 0},
-		{"denied", []kfake.ACL{acl(all, true), acl(twoPC, deny)}, 0, 53},
+		{"denied", []kfake.ACL{acl(all, true), acl(twoPC, deny)}, 0, kerr.TransactionalIDAuthorizationFailed.Code},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c := oneNode(t, txntest.KIP939(), txntest.KIP1309(), txntest.Superuser("PLAIN", "admin", "secret"), user(tt.acls...))
@@ -143,7 +143,7 @@ func TestTwoPhaseCommitNeedsItsACL(t *testing.T) {
 			r.edit = twoPhase
 			require.Equal(t, tt.with, r.tryInit().ErrorCode)
 			code := r.heartbeat(owner{1, 1})
-			require.Equal(t, tt.plain == 53, code == 53, "a heartbeat needs WRITE")
+			require.Equal(t, tt.plain == kerr.TransactionalIDAuthorizationFailed.Code, code == kerr.TransactionalIDAuthorizationFailed.Code, "a heartbeat needs WRITE")
 
 			admin := newRaw(t, c, "id")
 			admin.edit = twoPhase
@@ -154,7 +154,7 @@ func TestTwoPhaseCommitNeedsItsACL(t *testing.T) {
 	c := oneNode(t, txntest.KIP939(), txntest.Superuser("PLAIN", "admin", "secret"), user(acl(write, true)))
 	r := as(c)
 	r.edit = twoPhase
-	require.EqualValues(t, 53, r.tryInit().ErrorCode)
+	require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, r.tryInit().ErrorCode)
 	admin := newRaw(t, c, "id")
 	create := kmsg.NewPtrCreateACLsRequest()
 	creation := kmsg.NewCreateACLsRequestCreation()
@@ -178,7 +178,7 @@ func TestTwoPhaseCommitNeedsItsACL(t *testing.T) {
 	filter.Operation, filter.PermissionType = twoPC, kmsg.ACLPermissionTypeAny
 	del.Filters = append(del.Filters, filter)
 	require.Len(t, admin.call(del).(*kmsg.DeleteACLsResponse).Results[0].MatchingACLs, 1)
-	require.EqualValues(t, 53, r.tryInit().ErrorCode, "taken away")
+	require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, r.tryInit().ErrorCode, "taken away")
 }
 
 // Requests that the proxy handles are authorized as in kfake: the ACL on the
@@ -193,13 +193,13 @@ func TestTransactionalIDACLs(t *testing.T) {
 	r := rawOn(t, userOpts(c, plain.Auth{User: "u", Pass: "p"}.AsMechanism()), 0, "id", "t")
 	for _, who := range []owner{o, {o.id + 1, 0}, {-1, -1}} {
 		code, _ := r.endTxn(who, true, 5)
-		require.EqualValues(t, 53, code)
-		require.EqualValues(t, 53, r.heartbeat(who))
-		require.EqualValues(t, 53, r.add(who))
+		require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, code)
+		require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, r.heartbeat(who))
+		require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, r.add(who))
 	}
-	require.EqualValues(t, 53, r.tryInit().ErrorCode)
-	require.EqualValues(t, 53, r.describe().ErrorCode)
-	require.EqualValues(t, 29, r.produce(o, 1, "y", 12))
+	require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, r.tryInit().ErrorCode)
+	require.Equal(t, kerr.TransactionalIDAuthorizationFailed.Code, r.describe().ErrorCode)
+	require.Equal(t, kerr.TopicAuthorizationFailed.Code, r.produce(o, 1, "y", 12))
 	require.Equal(t, "Ongoing", admin.describe().State)
 
 	_, err := rawOn(t, userOpts(c, plain.Auth{User: "u", Pass: "wrong"}.AsMechanism()), 0, "id", "t").try(kmsg.NewPtrMetadataRequest())
@@ -228,10 +228,10 @@ func TestACLsAtAMovedCoordinator(t *testing.T) {
 		at := coordinatorOf(t, c, "id")
 		r := rawOn(t, userOpts(c, login), int(at), "id", "t")
 		o := r.init()
-		require.EqualValues(t, 29, r.add(o))
+		require.Equal(t, kerr.TopicAuthorizationFailed.Code, r.add(o))
 		require.NoError(t, c.MoveCoordinator("id", (at+1)%3))
 		r.node = int(at+1) % 3
-		require.EqualValues(t, 29, r.add(o), method)
+		require.Equal(t, kerr.TopicAuthorizationFailed.Code, r.add(o), method)
 		admin := newRaw(t, c, "id")
 		admin.node = r.node
 		require.Zero(t, admin.add(o))

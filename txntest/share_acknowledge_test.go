@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/txntest"
@@ -17,14 +18,14 @@ func TestShareAcknowledgeWhatIsNotOurs(t *testing.T) {
 		be.produce("0", "1", "2")
 		a.await()
 		b.fetch()
-		require.EqualValues(t, invalidRecordState, b.ack(one(0, accept)), "another member's")
+		require.Equal(t, kerr.InvalidRecordState.Code, b.ack(one(0, accept)), "another member's")
 		require.Zero(t, a.ack(one(1, accept)))
-		require.EqualValues(t, invalidRecordState, a.ack(one(1, accept)), "twice, above the start offset")
+		require.Equal(t, kerr.InvalidRecordState.Code, a.ack(one(1, accept)), "twice, above the start offset")
 		require.Zero(t, a.ack(one(0, accept)))
 		require.Zero(t, a.ack(one(0, accept)), "twice, below the start offset: nothing is said")
-		require.EqualValues(t, invalidRequest, a.ack(one(9, accept)), "what nobody has acquired")
+		require.Equal(t, kerr.InvalidRequest.Code, a.ack(one(9, accept)), "what nobody has acquired")
 		be.expire()
-		require.Eventually(t, func() bool { return a.ack(one(2, accept)) == invalidRecordState }, 10*time.Second, time.Millisecond,
+		require.Eventually(t, func() bool { return a.ack(one(2, accept)) == kerr.InvalidRecordState.Code }, 10*time.Second, time.Millisecond,
 			"the lock has run out")
 	})
 }
@@ -36,7 +37,7 @@ func TestShareOneBadBatch(t *testing.T) {
 		be.produce("0", "1", "2")
 		a.await()
 		require.Zero(t, a.ack(one(1, accept)))
-		require.EqualValues(t, invalidRecordState, a.ack(one(0, accept), one(1, accept), one(2, accept)))
+		require.Equal(t, kerr.InvalidRecordState.Code, a.ack(one(0, accept), one(1, accept), one(2, accept)))
 		require.Zero(t, a.ack(one(0, accept), one(2, accept)), "the good ones have stayed ours")
 	})
 }
@@ -50,7 +51,7 @@ func TestShareRenew(t *testing.T) {
 		resp := a.tryAck(a.next, false, acks(a, one(0, renew)))
 		require.Zero(t, resp.ErrorCode)
 		a.next++
-		require.EqualValues(t, invalidRequest, resp.Topics[0].Partitions[0].ErrorCode, "without IsRenewAck")
+		require.Equal(t, kerr.InvalidRequest.Code, resp.Topics[0].Partitions[0].ErrorCode, "without IsRenewAck")
 		resp = a.tryAck(a.next, true, acks(a, one(0, renew), one(1, accept)))
 		require.Zero(t, resp.ErrorCode)
 		a.next++
@@ -95,7 +96,7 @@ func TestShareRenewByFetch(t *testing.T) {
 				}
 			})
 		}
-		require.EqualValues(t, invalidRequest, renewal(func(req *kmsg.ShareFetchRequest) { req.MaxBytes = 1 }).ErrorCode)
+		require.Equal(t, kerr.InvalidRequest.Code, renewal(func(req *kmsg.ShareFetchRequest) { req.MaxBytes = 1 }).ErrorCode)
 		resp := renewal(nil)
 		require.Zero(t, resp.ErrorCode)
 		a.next++
@@ -115,7 +116,7 @@ func TestShareHugeRanges(t *testing.T) {
 		require.Zero(t, a.ack(one(0, release)))
 		require.Equal(t, []got{{0, 0, 0, 2}}, a.await()) // the last time
 		for _, typ := range []int8{accept, release} {
-			require.EqualValues(t, invalidRequest, a.ack(ack{0, 1 << 62, []int8{typ}}))
+			require.Equal(t, kerr.InvalidRequest.Code, a.ack(ack{0, 1 << 62, []int8{typ}}))
 		}
 		require.Zero(t, a.ack(one(0, accept)))
 	})

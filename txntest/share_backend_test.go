@@ -85,13 +85,6 @@ func onShareBackends(t *testing.T, configs map[string]string, run func(*testing.
 	}
 }
 
-const (
-	invalidRequest     = 42
-	invalidRecordState = 121
-	sessionNotFound    = 122
-	invalidEpoch       = 123
-)
-
 func TestShareReadCommitted(t *testing.T) {
 	t.Parallel()
 	onShareBackends(t, map[string]string{"share.isolation.level": "read_committed"}, func(t *testing.T, be *shareBackend) {

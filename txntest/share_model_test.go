@@ -76,11 +76,11 @@ func (m *shareModel) fetch(member, n int) (all []got) {
 
 func (m *shareModel) ack(member int, first, last int64, typ int8) int16 {
 	if last >= m.end() {
-		return invalidRequest // before all else
+		return kerr.InvalidRequest.Code // before all else
 	}
 	for i := max(first, m.start()); i <= last; i++ {
 		if r := m.records[i]; r.done || r.holder != member || r.staged != 0 {
-			return invalidRecordState
+			return kerr.InvalidRecordState.Code
 		}
 	}
 	for i := max(first, m.start()); i <= last; i++ {
@@ -99,12 +99,12 @@ func (m *shareModel) ack(member int, first, last int64, typ int8) int16 {
 
 func (m *shareModel) stage(member, txn int, first, last int64, typ int8) int16 {
 	if last >= m.end() {
-		return invalidRequest
+		return kerr.InvalidRequest.Code
 	}
 	for i := first; i <= last; i++ {
 		r := m.records[i]
 		if r.done || r.holder != member || r.staged != 0 && (r.txn != txn || r.staged != typ) {
-			return invalidRecordState
+			return kerr.InvalidRecordState.Code
 		}
 	}
 	for i := first; i <= last; i++ {

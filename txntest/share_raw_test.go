@@ -287,6 +287,15 @@ func codes(resp *wire.TxnShareAcknowledgeResponse) string {
 // topLevelError returns the output of codes for a response that failed with err.
 func topLevelError(err *kerr.Error) string { return fmt.Sprint(err.Code, ": []") }
 
+// partitionErrors returns the output of codes for a response whose partitions failed with errs.
+func partitionErrors(errs ...*kerr.Error) string {
+	var parts []int16
+	for _, err := range errs {
+		parts = append(parts, err.Code)
+	}
+	return fmt.Sprint("0: ", parts)
+}
+
 // groupConfigs sets configurations of a group.
 func groupConfigs(t *testing.T, opts []kgo.Opt, group string, configs map[string]string) {
 	t.Helper()

@@ -20,9 +20,9 @@ func TestShareSessionEndsWithItsConnection(t *testing.T) {
 		b.fetchesNothing()
 		a.reconnect()
 		require.Equal(t, []got{{0, 0, 0, 2}, {0, 1, 1, 2}}, split(b.await()), "immediately, not when the lock expires")
-		require.EqualValues(t, sessionNotFound, a.tryFetch(a.next, nil).ErrorCode)
-		require.EqualValues(t, sessionNotFound, a.tryAck(a.next, false, acks(a, one(0, accept))).ErrorCode)
-		require.EqualValues(t, sessionNotFound, a.tryAck(-1, false).ErrorCode)
+		require.Equal(t, kerr.ShareSessionNotFound.Code, a.tryFetch(a.next, nil).ErrorCode)
+		require.Equal(t, kerr.ShareSessionNotFound.Code, a.tryAck(a.next, false, acks(a, one(0, accept))).ErrorCode)
+		require.Equal(t, kerr.ShareSessionNotFound.Code, a.tryAck(-1, false).ErrorCode)
 	})
 }
 
@@ -84,7 +84,7 @@ func TestShareFinalEpoch(t *testing.T) {
 					require.Zero(t, resp.Topics[0].Partitions[0].ErrorCode)
 				}
 				require.Equal(t, []got{{0, 1, 1, 2}}, b.await(), "unacknowledged records are redelivered immediately")
-				require.EqualValues(t, sessionNotFound, a.tryFetch(a.next, nil).ErrorCode)
+				require.Equal(t, kerr.ShareSessionNotFound.Code, a.tryFetch(a.next, nil).ErrorCode)
 			})
 		})
 	}
@@ -98,17 +98,17 @@ func TestInvalidShareEpochsAreRejected(t *testing.T) {
 		a.await()
 		a.fetch()
 		for _, epoch := range []int32{0, a.next - 1, a.next + 1} {
-			require.EqualValues(t, invalidEpoch, a.tryAck(epoch, false, acks(a, one(0, accept))).ErrorCode, "epoch %d", epoch)
+			require.Equal(t, kerr.InvalidShareSessionEpoch.Code, a.tryAck(epoch, false, acks(a, one(0, accept))).ErrorCode, "epoch %d", epoch)
 		}
 		for _, epoch := range []int32{a.next - 1, a.next + 1} {
-			require.EqualValues(t, invalidEpoch, a.tryFetch(epoch, nil).ErrorCode, "epoch %d", epoch)
+			require.Equal(t, kerr.InvalidShareSessionEpoch.Code, a.tryFetch(epoch, nil).ErrorCode, "epoch %d", epoch)
 		}
 		resp := a.tryFetch(0, func(req *kmsg.ShareFetchRequest) {
 			b := kmsg.NewShareFetchRequestTopicPartitionAcknowledgementBatch()
 			b.AcknowledgeTypes = []int8{accept}
 			req.Topics[0].Partitions[0].AcknowledgementBatches = append(req.Topics[0].Partitions[0].AcknowledgementBatches, b)
 		})
-		require.EqualValues(t, invalidRequest, resp.ErrorCode)
+		require.Equal(t, kerr.InvalidRequest.Code, resp.ErrorCode)
 		require.Zero(t, a.ack(one(0, accept)), "the session remains usable")
 	})
 }

@@ -21,7 +21,7 @@ func acksOf(p sharePart, first, last int64, types ...int8) partAcks {
 }
 
 func TestCheckBatches(t *testing.T) {
-	const invalid = 42
+	invalid := kerr.InvalidRequest.Code
 	for _, tt := range []struct {
 		name    string
 		batches []ackBatch

@@ -80,14 +80,14 @@ func TestShareSessionIsUsedWhileItsFetchWaits(t *testing.T) {
 		other.connect()
 		require.Eventually(t, func() bool {
 			code := other.tryAck(a.next, false, acks(a, one(0, accept))).ErrorCode
-			require.Contains(t, []int16{0, invalidEpoch}, code) // the fetch may be behind
+			require.Contains(t, []int16{0, kerr.InvalidShareSessionEpoch.Code}, code) // the fetch may be behind
 			return code == 0
 		}, 10*time.Second, time.Millisecond, "the next epoch is rejected")
 		other.next++
 		be.produce("1")
 		code, ok := <-responses
 		require.True(t, ok)
-		require.EqualValues(t, invalidEpoch, code)
+		require.Equal(t, kerr.InvalidShareSessionEpoch.Code, code)
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -34,13 +35,13 @@ func TestStallMarkers(t *testing.T) {
 			require.Empty(t, committed(t, c))
 
 			code, _ = r.endTxn(o, commit, v)
-			require.EqualValues(t, 51, code)
+			require.Equal(t, kerr.ConcurrentTransactions.Code, code)
 			code, _ = r.endTxn(o, !commit, v)
-			require.EqualValues(t, 48, code)
-			require.EqualValues(t, 51, r.tryInit().ErrorCode)
-			require.EqualValues(t, 51, r.tryInit(next).ErrorCode)
-			require.EqualValues(t, 51, r.add(next))
-			require.EqualValues(t, 51, r.produce(next, 0, "y", 12))
+			require.Equal(t, kerr.InvalidTxnState.Code, code)
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit().ErrorCode)
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit(next).ErrorCode)
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.add(next))
+			require.Equal(t, kerr.ConcurrentTransactions.Code, r.produce(next, 0, "y", 12))
 			c.Advance(time.Hour) // no timeout ends what has ended
 			require.Equal(t, state, r.describe().State)
 
@@ -87,7 +88,7 @@ func TestStallsOverlap(t *testing.T) {
 	code, after := r.endTxn(recovered, true, 5)
 	require.Zero(t, code)
 	require.Equal(t, recovered.plus(1), after)
-	require.EqualValues(t, 51, r.tryInit().ErrorCode)
+	require.Equal(t, kerr.ConcurrentTransactions.Code, r.tryInit().ErrorCode)
 	resume()
 	require.Equal(t, []string{"y"}, committed(t, c))
 	r.work(after, 0, "z", 5)

@@ -230,7 +230,7 @@ func TestOnlyAcceptAndRejectAreStaged(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newScene(t)
-			require.Equal(t, "0: [121 55]", codes(s.a.stage(s.r, s.o, s.a.acksOf(0, tt.ack), s.a.acksOf(1, one(0, accept)))))
+			require.Equal(t, partitionErrors(kerr.InvalidRecordState, kerr.OperationNotAttempted), codes(s.a.stage(s.r, s.o, s.a.acksOf(0, tt.ack), s.a.acksOf(1, one(0, accept)))))
 			s.nothingStaged()
 			require.Empty(t, s.registered())
 		})
@@ -249,17 +249,17 @@ func TestStagingFailsForOnePartition(t *testing.T) {
 		bad  kmsg.ShareAcknowledgeRequestTopic
 		want string
 	}{
-		{"acknowledged already", s.a.acksOf(0, one(1, accept)), "0: [55 121]"},
-		{"another member's", s.a.acksOf(0, one(3, accept)), "0: [55 121]"},
-		{"nobody's", s.a.acksOf(0, one(99, accept)), "0: [55 42]"},
-		{"no such partition", s.a.acksOf(7, one(0, accept)), "0: [55 3]"},
+		{"acknowledged already", s.a.acksOf(0, one(1, accept)), partitionErrors(kerr.OperationNotAttempted, kerr.InvalidRecordState)},
+		{"another member's", s.a.acksOf(0, one(3, accept)), partitionErrors(kerr.OperationNotAttempted, kerr.InvalidRecordState)},
+		{"nobody's", s.a.acksOf(0, one(99, accept)), partitionErrors(kerr.OperationNotAttempted, kerr.InvalidRequest)},
+		{"no such partition", s.a.acksOf(7, one(0, accept)), partitionErrors(kerr.OperationNotAttempted, kerr.UnknownTopicOrPartition)},
 		{"no such topic", func() kmsg.ShareAcknowledgeRequestTopic {
 			topic := s.a.acksOf(0, one(0, accept))
 			topic.TopicID[0]++
 			return topic
-		}(), "0: [55 100]"},
-		{"good and bad in one", s.a.acksOf(0, one(0, accept), one(1, accept)), "0: [55 121]"},
-		{"malformed", s.a.acksOf(0, ack{2, 0, []int8{accept}}), "0: [55 42]"},
+		}(), partitionErrors(kerr.OperationNotAttempted, kerr.UnknownTopicID)},
+		{"good and bad in one", s.a.acksOf(0, one(0, accept), one(1, accept)), partitionErrors(kerr.OperationNotAttempted, kerr.InvalidRecordState)},
+		{"malformed", s.a.acksOf(0, ack{2, 0, []int8{accept}}), partitionErrors(kerr.OperationNotAttempted, kerr.InvalidRequest)},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			require.Equal(t, tt.want, codes(s.a.stage(s.r, s.o, s.a.acksOf(1, one(0, accept)), tt.bad)))
@@ -282,7 +282,7 @@ func TestLeaderMovesWhileAcksAreStaged(t *testing.T) {
 		s.c.LoseShareState("g")
 		s.end(true)
 		require.Len(t, split(s.b.fetch()), 4, "the new leader does not know what was pending")
-		require.EqualValues(t, invalidRecordState, s.a.ack(one(0, accept)))
+		require.Equal(t, kerr.InvalidRecordState.Code, s.a.ack(one(0, accept)))
 	})
 	t.Run("the leader of the share partition", func(t *testing.T) {
 		bothModes(t, func(t *testing.T, mode txntest.LockMode) {
@@ -291,7 +291,7 @@ func TestLeaderMovesWhileAcksAreStaged(t *testing.T) {
 			s.a.mustStage(s.r, s.o, ack{0, 2, []int8{accept}})
 			require.NoError(t, s.c.MoveLeader("t", 0, 1))
 			resp := s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))
-			require.Equal(t, "0: [6]", codes(resp))
+			require.Equal(t, partitionErrors(kerr.NotLeaderForPartition), codes(resp))
 			require.EqualValues(t, 1, resp.Topics[0].Partitions[0].CurrentLeader.LeaderID)
 			require.Len(t, resp.NodeEndpoints, 2)
 			s.end(true)

@@ -37,7 +37,7 @@ func (w *worker) step(t *testing.T) {
 		req.ShareAcquireMode = 1 // MaxRecords is a strict limit
 		req.MaxWaitMillis = 50
 	})
-	if resp.ErrorCode == sessionNotFound {
+	if resp.ErrorCode == kerr.ShareSessionNotFound.Code {
 		w.member.next = 0
 		return
 	}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/txntest"
@@ -84,7 +85,7 @@ func (s *scene) marker(ran owner, commit bool) int16 {
 func (s *scene) isStaged(offset int64) bool {
 	s.t.Helper()
 	code := s.a.ack(one(offset, renew))
-	require.Contains(s.t, []int16{0, invalidRecordState}, code)
+	require.Contains(s.t, []int16{0, kerr.InvalidRecordState.Code}, code)
 	return code != 0
 }
 

@@ -47,12 +47,12 @@ func TestStagingIsIdempotent(t *testing.T) {
 	for range 3 {
 		s.a.mustStage(s.r, s.o, ack{0, 2, []int8{accept, reject, accept}})
 	}
-	require.Equal(t, "0: [121]", codes(s.a.stage(s.r, s.o, acks(s.a, one(0, reject)))), "the type cannot be changed")
-	require.Equal(t, "0: [121]", codes(s.b.stage(s.r, s.o, acks(s.b, one(0, accept)))), "nor who acknowledges")
+	require.Equal(t, partitionErrors(kerr.InvalidRecordState), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, reject)))), "the type cannot be changed")
+	require.Equal(t, partitionErrors(kerr.InvalidRecordState), codes(s.b.stage(s.r, s.o, acks(s.b, one(0, accept)))), "nor who acknowledges")
 	other := rawOn(t, s.c.Opts(), 0, "other", "out")
-	require.Equal(t, "0: [121]", codes(s.a.stage(other, other.init(), acks(s.a, one(0, accept)))), "nor the transaction")
+	require.Equal(t, partitionErrors(kerr.InvalidRecordState), codes(s.a.stage(other, other.init(), acks(s.a, one(0, accept)))), "nor the transaction")
 	s.end(true)
-	require.Equal(t, "0: [121]", codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))), "done is done")
+	require.Equal(t, partitionErrors(kerr.InvalidRecordState), codes(s.a.stage(s.r, s.o, acks(s.a, one(0, accept)))), "done is done")
 }
 
 func TestTwoTransactionsStageInOneGroup(t *testing.T) {
@@ -88,7 +88,7 @@ func TestStagedRecordRejectsPlainAcks(t *testing.T) {
 	s := newScene(t)
 	s.a.mustStage(s.r, s.o, one(0, accept))
 	for typ := gap; typ <= renew; typ++ {
-		require.EqualValues(t, invalidRecordState, s.a.ack(one(0, typ)))
+		require.Equal(t, kerr.InvalidRecordState.Code, s.a.ack(one(0, typ)))
 	}
 	require.Zero(t, s.a.ack(one(1, accept)), "the other records are free")
 }
@@ -249,10 +249,10 @@ func TestStagingNeedsACLs(t *testing.T) {
 		stage string
 		add   int16
 	}{
-		{"none", nil, topLevelError(kerr.TransactionalIDAuthorizationFailed), 53},
-		{"no WRITE on the ID", []kfake.ACL{group, topic}, topLevelError(kerr.TransactionalIDAuthorizationFailed), 53},
-		{"no READ on the group", []kfake.ACL{id, topic}, topLevelError(kerr.GroupAuthorizationFailed), 30},
-		{"no READ on the topic", []kfake.ACL{id, group}, "0: [29]", 29},
+		{"none", nil, topLevelError(kerr.TransactionalIDAuthorizationFailed), kerr.TransactionalIDAuthorizationFailed.Code},
+		{"no WRITE on the ID", []kfake.ACL{group, topic}, topLevelError(kerr.TransactionalIDAuthorizationFailed), kerr.TransactionalIDAuthorizationFailed.Code},
+		{"no READ on the group", []kfake.ACL{id, topic}, topLevelError(kerr.GroupAuthorizationFailed), kerr.GroupAuthorizationFailed.Code},
+		{"no READ on the topic", []kfake.ACL{id, group}, partitionErrors(kerr.TopicAuthorizationFailed), kerr.TopicAuthorizationFailed.Code},
 		{"all", []kfake.ACL{id, group, topic}, "0: [0]", 0},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
@@ -46,7 +47,7 @@ func untilReady(t *testing.T, call func() int16) (code int16) {
 	t.Helper()
 	require.Eventually(t, func() bool {
 		code = call()
-		return code != 14 && code != 15 && code != 16 && code != 51
+		return code != kerr.CoordinatorLoadInProgress.Code && code != kerr.CoordinatorNotAvailable.Code && code != kerr.NotCoordinator.Code && code != kerr.ConcurrentTransactions.Code
 	}, 20*time.Second, 5*time.Millisecond, "it stays busy")
 	return code
 }
