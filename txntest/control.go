@@ -174,9 +174,10 @@ func (co *coordinator) reload(node int32) error {
 
 // StallMarkers delays transaction markers until you call resume. In the
 // meantime EndTxn still gets a response, and the transaction stays in
-// PrepareCommit or PrepareAbort. resume writes the markers before it returns;
-// calling it again does nothing. If several stalls overlap, the last resume
-// writes them.
+// PrepareCommit or PrepareAbort. A commit therefore succeeds but stays invisible,
+// and the ID's next transaction gets CONCURRENT_TRANSACTIONS. resume writes the
+// markers before it returns; calling it again does nothing. If several stalls
+// overlap, the last resume writes them.
 func (c *Cluster) StallMarkers() (resume func()) {
 	co := c.txns
 	co.mu.Lock()

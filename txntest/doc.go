@@ -19,18 +19,23 @@
 // can connect to [Cluster.ListenAddrs]. For franz-go clients, use
 // [Cluster.Opts].
 //
+// # Control
+//
+// [Cluster.Inject] injects faults into requests, and [Cluster.Requests] counts
+// requests. [Cluster.StallMarkers], [Cluster.MoveLeader],
+// [Cluster.MoveCoordinator], [Cluster.KillNode], [Cluster.RestartNode],
+// [Cluster.FreezeNode], [Cluster.WakeNode], [Cluster.SetEpoch],
+// [Cluster.TakeOffline], [Cluster.TakeGroupOffline],
+// [Cluster.LoseShareState] and [Cluster.Advance] trigger events that a test
+// would otherwise have to wait for. [Cluster.SetFetchQuota] throttles a client's
+// fetches; quotas set with AlterClientQuotas are only stored.
+//
+// A Cluster is safe for concurrent use.
+//
 // # Additions to kfake
 //
-// The cluster is franz-go's kfake, extended with features that no released
-// broker has yet:
-//
-//	KIP939   InitProducerId v6: Enable2Pc, KeepPreparedTxn
-//	KIP1289  TxnShareAcknowledge, AddShareAcksToTxn
-//	KIP1309  InitProducerId v7: a session timeout; TxnHeartbeat
-//
-// Each KIP is disabled unless you pass its option. The cluster advertises it in
-// ApiVersions with API keys and finalized features that no real broker uses and
-// that netclient recognizes. [OldNode] disables them on one node.
+// The cluster is franz-go's kfake, corrected and extended. The [reference] has the
+// details of killed clients, compaction, fetches and consumer groups.
 //
 // Where kfake's transaction coordinator differs from Kafka's, txntest corrects
 // the responses: the Prepare* and Complete* states, repeated and conflicting
@@ -43,9 +48,6 @@
 // share.renew.acknowledge.enable) and expire on the clock that
 // [Cluster.Advance] moves. A cluster that emulates an older Kafka
 // (kfake.MaxVersions) does not support settings added in later releases.
-//
-// Consumer groups have Kafka's session and rebalance timeouts, static members
-// included. Deleting a topic drops its committed and pending offsets.
 //
 // Kafka stores each group's offsets in one partition of __consumer_offsets. As
 // in Kafka, a transaction marker commits or aborts a producer's pending offsets
@@ -62,13 +64,6 @@
 // partition rejects records, and its transactions stay in PrepareCommit or
 // PrepareAbort.
 //
-// A node serves each request that it has begun to its end, even if the client
-// disconnects. The transaction of a killed writer therefore times out, as in Kafka.
-//
-// txntest compacts topics every log.cleaner.backoff.ms, by default once an hour.
-// As in Kafka, it stops at a partition's first open transaction, and a marker
-// outlasts the records of its transaction by delete.retention.ms.
-//
 // kfake handles everything else: records, groups, ACLs, SASL, storage.
 //
 // txntest's own state is in memory only. A cluster restarted on the same
@@ -79,18 +74,18 @@
 // Records that compaction has removed are back until the next cleaning, and
 // log.cleaner.backoff.ms has the value from [KfakeOpts], or else its default.
 //
-// # Control
+// # Unreleased KIPs
 //
-// [Cluster.Inject] injects faults into requests, and [Cluster.Requests] counts
-// requests. [Cluster.StallMarkers], [Cluster.MoveLeader],
-// [Cluster.MoveCoordinator], [Cluster.KillNode], [Cluster.RestartNode],
-// [Cluster.FreezeNode], [Cluster.WakeNode], [Cluster.SetEpoch],
-// [Cluster.TakeOffline], [Cluster.TakeGroupOffline],
-// [Cluster.LoseShareState] and [Cluster.Advance] trigger events that a test
-// would otherwise have to wait for. [Cluster.SetFetchQuota] throttles a client's
-// fetches; quotas set with AlterClientQuotas are only stored.
+// The cluster also has features that no released broker has yet:
 //
-// A Cluster is safe for concurrent use.
+//	KIP939   InitProducerId v6: Enable2Pc, KeepPreparedTxn
+//	KIP1289  TxnShareAcknowledge, AddShareAcksToTxn
+//	KIP1309  InitProducerId v7: a session timeout; TxnHeartbeat
+//
+// Each KIP is disabled unless you pass its option. The cluster advertises it in
+// ApiVersions with API keys and finalized features that no real broker uses and
+// that netclient recognizes. [OldNode] disables them on one node.
 //
 // [testing guide]: https://github.com/ktxn/ktxn/blob/main/docs/testing-your-code.md
+// [reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/txntest.md
 package txntest

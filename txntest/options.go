@@ -123,7 +123,8 @@ func AbortWithoutEpochBump() Opt {
 }
 
 // KIP939 adds two-phase commit: InitProducerId v6 with Enable2Pc and
-// KeepPreparedTxn. Without it, Enable2Pc is rejected, as by a broker with
+// KeepPreparedTxn, which txnsession's TwoPhaseCommit and InitializeKeepPrepared
+// need. Without it, Enable2Pc is rejected, as by a broker with
 // transaction.two.phase.commit.enable=false.
 func KIP939() Opt {
 	return opt(func(cfg *config) error { cfg.kip939 = true; return nil })
@@ -151,7 +152,9 @@ const (
 )
 
 // KIP1289 adds transactional share acknowledgements: TxnShareAcknowledge, and
-// AddShareAcksToTxn for the variant of KIP-1310.
+// AddShareAcksToTxn for the variant of KIP-1310. A share consumer then needs no
+// claim log. Always test with [LocksExpire]: it is what the KIP proposes, and is
+// harder to handle than [LocksHeld].
 func KIP1289(m LockMode) Opt {
 	return opt(func(cfg *config) error {
 		if m > LocksHeld {
@@ -163,7 +166,7 @@ func KIP1289(m LockMode) Opt {
 }
 
 // OldNode disables all the KIPs on one node, regardless of what the other nodes
-// support. It may be given more than once.
+// support, as during an upgrade. It may be given more than once.
 func OldNode(node int32) Opt {
 	return opt(func(cfg *config) error { cfg.oldNodes[node] = true; return nil })
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// The snippets of docs/kips.md.
+// The snippets of docs/kips.md, and the calls that it describes for the examples 4.1, 4.2 and 4.5.
 
 func commitLikeFlink(ctx context.Context, nc *netclient.Client, id string, producerID int64, epoch int16) error {
 	session, err := txnsession.Resume(nc, id, producerID, epoch)
@@ -252,4 +252,16 @@ func TestKIPHeartbeatsKeepAResumedTransactionOpen(t *testing.T) {
 		require.NoError(t, commitOnceDecided(t.Context(), held, e.timeout(40*time.Second).Done()))
 		e.requireCommitted("orders", "slow")
 	}, txntest.KIP1309())
+}
+
+func TestKIPHeartbeatLoopStopsWaitingWithoutBrokerSupport(t *testing.T) {
+	withCluster(t, func(t *testing.T, e *env) {
+		held, err := txnsession.ResumePrepared(e.nc, e.crashAfterPrepare("slow"))
+		require.NoError(t, err)
+		defer held.Close(t.Context())
+		began := time.Now()
+		require.Error(t, commitOnceDecided(t.Context(), held, e.timeout(40*time.Second).Done()))
+		require.InDelta(t, 10, time.Since(began).Seconds(), 1)
+		e.requireOpen("slow")
+	})
 }

@@ -12,12 +12,14 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -76,6 +78,38 @@ func TestTransactionOfAnOldIDStaysOpenUntilItIsAborted(t *testing.T) {
 	require.NoError(t, err)
 	require.Len(t, left, 1)
 	require.NoError(t, committer.AbortLeftovers(t.Context(), left).FirstErr())
+	d.requireEachOnce()
+}
+
+func TestAShareGroupContinuesAtAConsumerGroupsFinalOffsets(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.ShareGroups)
+	d := newDeployment(t, kafkatest.Latest())
+	stop := d.startNew()
+	d.requireEachOnce()
+	stop()
+	d.produce() // while neither group runs
+
+	shared, claims := d.group+"-shared", d.group+"-claims"
+	settings := map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+	require.NoError(t, shareconsumer.SetGroupConfig(t.Context(), d.nc, shared, settings))
+	require.NoError(t, shareconsumer.CreateClaimLog(t.Context(), d.nc, claims, nil))
+	admin := kadm.NewClient(d.input)
+	final, err := admin.FetchOffsets(kadm.RequireStable(t.Context()), d.group)
+	require.NoError(t, err)
+	results, err := admin.AlterShareGroupOffsets(t.Context(), shared, final.Offsets())
+	require.NoError(t, err)
+	require.Len(t, results[d.in], inputPartitions)
+	for _, err := range results[d.in] {
+		require.NoError(t, err)
+	}
+
+	loop, err := txnloop.New(d.nc, txnloop.ShareGroup(shared, []string{d.in}, shareconsumer.ClaimLog(claims)),
+		txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+			tx.Produce(ctx, &kgo.Record{Topic: d.out, Value: r.Value}, nil)
+			return nil
+		}))
+	require.NoError(t, err)
+	d.start(loop.Run, func() bool { return loop.Stats().Records > 0 })
 	d.requireEachOnce()
 }
 

@@ -219,3 +219,73 @@ func TestFormerMemberIsFencedOnlyWithGroupMetadata(t *testing.T) {
 		return p.AddMessageToTxnWithGroupMetadata(msg, former.committedAs.Load(), nil)
 	}), sarama.ErrUnknownMemberId)
 }
+
+// A member that takes over a partition gets its offset from an OffsetManager.
+func TestSaramaWaitsForALoopsPendingOffsetsOnlyWithReadCommitted(t *testing.T) {
+	d := &deployment{Env: recipetest.New(t, txntest.SeedTopics(1, "orders", "bills", "bad-orders")), t: t}
+	nextOffset := func(level sarama.IsolationLevel) (int64, error) {
+		cfg := sarama.NewConfig()
+		cfg.Consumer.IsolationLevel, cfg.Consumer.Offsets.AutoCommit.Enable = level, false
+		cfg.Metadata.Retry.Backoff = time.Millisecond
+		client, err := sarama.NewClient(d.ListenAddrs(), cfg)
+		require.NoError(t, err)
+		defer client.Close()
+		offsets, err := sarama.NewOffsetManagerFromClient("billing", client)
+		require.NoError(t, err)
+		defer offsets.Close()
+		partition, err := offsets.ManagePartition("orders", 0)
+		if err != nil {
+			return 0, err
+		}
+		offset, _ := partition.NextOffset()
+		return offset, nil
+	}
+	loop := d.newLoop(NewLoop)
+	d.Start(func(ctx context.Context, _ *netclient.Client) error { return loop.Run(ctx) })
+	d.Write("orders", "first", "first")
+	d.Await("bills", 1)
+	resume := d.StallMarkers()
+	defer resume()
+	d.Write("orders", "second", "second")
+	require.Eventually(t, func() bool { return loop.Stats().Records == 2 }, time.Minute, 10*time.Millisecond)
+
+	stale, err := nextOffset(sarama.ReadUncommitted)
+	require.NoError(t, err)
+	require.EqualValues(t, 1, stale, "sarama would bill the second order again")
+	_, err = nextOffset(sarama.ReadCommitted)
+	require.ErrorIs(t, err, sarama.ErrUnstableOffsetCommit)
+	resume()
+	stable, err := nextOffset(sarama.ReadCommitted)
+	require.NoError(t, err)
+	require.EqualValues(t, 2, stable)
+}
+
+func TestSaramaReadsAbortedOutputUnlessItIsReadCommitted(t *testing.T) {
+	d := &deployment{Env: recipetest.New(t, txntest.SeedTopics(1, "orders", "bills", "bad-orders")), t: t}
+	d.AbortOnce()
+	loop := d.newLoop(loopWith([]kgo.Opt{kgo.HeartbeatInterval(100 * time.Millisecond)}))
+	d.Start(func(ctx context.Context, _ *netclient.Client) error { return loop.Run(ctx) })
+	d.Write("orders", "key", "tea")
+	d.Await("bills", 1)
+	d.Write("bills", "key", "end")
+
+	for level, want := range map[sarama.IsolationLevel][]string{
+		sarama.NewConfig().Consumer.IsolationLevel: {"tea", "tea", "end"},
+		sarama.ReadCommitted:                       {"tea", "end"},
+	} {
+		cfg := sarama.NewConfig()
+		cfg.Consumer.IsolationLevel, cfg.Consumer.MaxWaitTime = level, 100*time.Millisecond
+		consumer, err := sarama.NewConsumer(d.ListenAddrs(), cfg)
+		require.NoError(t, err)
+		bills, err := consumer.ConsumePartition("bills", 0, sarama.OffsetOldest)
+		require.NoError(t, err)
+		var got []string
+		for msg := range bills.Messages() {
+			if got = append(got, string(msg.Value)); string(msg.Value) == "end" {
+				break
+			}
+		}
+		require.NoError(t, errors.Join(bills.Close(), consumer.Close()))
+		require.Equal(t, want, got)
+	}
+}
