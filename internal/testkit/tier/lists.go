@@ -116,6 +116,7 @@ var longServerWaits = list{
 	"examples/checkout":              {"TestOperatorCanTellFailuresApart"},
 	"examples/recipes/consumergroup": {"TestBillsAreExactOnKafkaThroughFaultsRebalancesAndAKill"},
 	"internal/doctest": {
+		"TestAShareGroupContinuesAtAConsumerGroupsFinalOffsets",
 		"TestBrokerDeadLettersARecordThatAClaimHasCommitted",
 		"TestKafkasScriptsSetUpAndRewindAShareGroup",
 	},
