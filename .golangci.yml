@@ -3,6 +3,9 @@
 # unused have all of the staticcheck command's.
 version: "2"
 
+run:
+  build-tags: [interop] # only the nightly run builds these tests
+
 linters:
   default: all
   disable:
