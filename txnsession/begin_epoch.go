@@ -21,7 +21,7 @@ import (
 // failed transaction is aborted, and after a prepared one, for which another process may send an EndTxn.
 // The shared epoch needs four more safeguards: mayBeStale, resume_check.go, end_fencing.go and offsets_delayed.go.
 //
-// docs/lost-markers.md lists the limits before Kafka 3.7. One more remains on later releases: a delayed
+// docs/reference/kafka-bugs.md lists the limits before Kafka 3.7. One more remains on later releases: a delayed
 // AddPartitionsToTxn or AddOffsetsToTxn can open an empty transaction after a commit. The next Begin
 // normally ends it by reinitializing. If it times out first, the owner may
 // be unknowable: see internal/txn/owner/rules.go. No data is lost.

@@ -12,7 +12,7 @@ import (
 // State is the state of a session. The [state reference] lists the calls that are legal in
 // each state.
 //
-// [state reference]: https://github.com/ktxn/ktxn/blob/main/docs/errors.md#session-states
+// [state reference]: https://github.com/ktxn/ktxn/blob/main/docs/reference/errors.md#session-states
 type State uint8
 
 // The states of a session: those of Kafka's transaction manager, and

@@ -22,8 +22,9 @@ import (
 // As in Kafka 4.3 and 4.4, a transaction that ends during that time is completed without its marker in
 // the partition. It stays open there, for read_committed consumers and DescribeProducers, until the next
 // marker of its producer ID decides it: that of a later transaction, or of WriteTxnMarkers. Until then the
-// leader accepts more of the transaction's records, even if the coordinator has fenced their producer.
-// Share groups that read the partition see the original outcome, and those late records.
+// leader accepts more of the transaction's records, even if the coordinator has fenced their producer,
+// as it does when the transaction times out. Share groups that read the partition see the original
+// outcome, and those late records.
 func (c *Cluster) TakeOffline(topic string, partition int32) (restore func(), _ error) {
 	key := tp{topic, partition}
 	c.offline.changing.Lock()

@@ -35,8 +35,9 @@ const (
 	checkpointShare = 16
 	trimTimeout     = 10 * time.Second
 	warnEvery       = 10 * time.Minute // the time between two warnings of a failed trim
-	// deleteDelay is how long other members have to read the entries that a checkpoint covers. It
-	// spans many fetchWaits, since their Fetches may queue on one connection.
+	// deleteDelay is how long other members have to read the entries that a checkpoint covers. A
+	// member with a record in its last delivery needs every claim to tell whether that record was
+	// committed. The delay spans many fetchWaits, since their Fetches may queue on one connection.
 	deleteDelay = 3 * time.Second
 )
 

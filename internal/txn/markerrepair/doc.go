@@ -9,7 +9,7 @@
 //
 // With the outcomes swapped, aborted records become visible. Without a B, read_committed consumers wait
 // forever. So the session has to notice step 2, and get A's marker written before step 3.
-// docs/lost-markers.md describes the cases in which it cannot.
+// docs/reference/kafka-bugs.md describes the cases in which it cannot.
 //
 // The session often cannot be sure that a marker is lost. One rule therefore governs the repair: repeat
 // only an outcome that is known for this ID, and do nothing that could change visible data or stall the

@@ -11,7 +11,7 @@
 // canceled call must say what it was waiting for, and the metrics must add up to the calls' results.
 //
 // An offline partition loses markers, as in Kafka 4.4. The checks make no exception for that. Instead, the seeds
-// avoid the cases that no client can repair, which docs/lost-markers.md lists: see drawPlan and takeOffline.
+// avoid the cases that no client can repair, which docs/reference/kafka-bugs.md lists: see drawPlan and takeOffline.
 //
 // KTXN_SEEDS runs that many fresh seeds. KTXN_SEED repeats one seed's choices, but not the scheduling of its
 // goroutines, and logs every call:
