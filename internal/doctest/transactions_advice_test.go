@@ -164,7 +164,7 @@ func TestRequestIsNotRepeatedAfterAnUnknownOutcome(t *testing.T) {
 		if !isFollowed {
 			require.NoError(t, place())
 		}
-		e.requireOrders(ifFollowed(isFollowed, "tea", "tea tea"))
+		e.requireOrders(ifFollowed(isFollowed, "tea", "tea tea")) //nolint:dupword // the duplicate is the harm
 	})
 }
 

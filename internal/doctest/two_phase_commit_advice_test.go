@@ -191,7 +191,7 @@ func TestRecordsOfATimedOutTransactionAreRepeatedOnce(t *testing.T) {
 					require.True(t, txnsession.IsNotCommitted(err), "%v", err)
 					s.repeat(t.Context(), "second", isFollowed)
 				}
-				s.requireOrders(ifFollowed(isFollowed, "first second", "first second second"))
+				s.requireOrders(ifFollowed(isFollowed, "first second", "first second second")) //nolint:dupword // the duplicate is the harm
 			})
 		})
 	}
@@ -244,6 +244,6 @@ func TestBatchWhoseOutcomeIsLostIsNotWrittenAgain(t *testing.T) {
 		e.requireOrders("tea") // the check of the output
 		require.NoError(t, db.Finish(t.Context(), saved, isFollowed))
 		require.NoError(t, db.writeAndCommit(e.timeout(10*time.Second), e.nc))
-		e.requireOrders(ifFollowed(isFollowed, "tea", "tea tea"))
+		e.requireOrders(ifFollowed(isFollowed, "tea", "tea tea")) //nolint:dupword // the duplicate is the harm
 	})
 }
