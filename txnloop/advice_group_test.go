@@ -2,6 +2,7 @@ package txnloop_test
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -128,5 +129,37 @@ func TestHandlerTimeoutBelowTheSessionKeepsAKIP848MemberInItsGroup(t *testing.T)
 		k.pass(40 * time.Second)
 		k.finished()
 		require.Equal(k, isAdvised, !wasExpelled.Load())
+	})
+}
+
+// The poll has a deadline of a second. The callback gives up on it after 30 s, because the test could not end otherwise.
+func TestPollInACallbackBlocksTheRebalanceDespiteItsDeadline(t *testing.T) {
+	withAndWithout(t, cooperative, 2, func(k *kit, isAdvised bool) {
+		var once sync.Once
+		onRevoked := kgo.OnPartitionsRevoked(func(ctx context.Context, cl *kgo.Client, _ map[string][]int32) {
+			if isAdvised {
+				return
+			}
+			once.Do(func() {
+				ctx, cancel := context.WithTimeout(ctx, time.Second)
+				defer cancel()
+				returned := make(chan struct{})
+				go func() {
+					defer cl.AllowRebalance()
+					cl.PollFetches(ctx)
+					close(returned)
+				}()
+				select {
+				case <-returned:
+				case <-time.After(30 * time.Second):
+				}
+			})
+		})
+		k.process().run(k.consumerGroup(onRevoked), k.mirror).awaitPartitions(2)
+		began := time.Now()
+		k.run(k.mirror).awaitPartitions(1)
+		require.Equal(k, isAdvised, time.Since(began) < 30*time.Second, "the rebalance took %v", time.Since(began))
+		k.produce(4)
+		k.finished()
 	})
 }

@@ -159,3 +159,32 @@ func TestMoreSessionsKeepLargeCallsFromTimingOutInTheQueue(t *testing.T) {
 		require.Equal(t, isFollowed, timedOut.Load() == 0, "%d calls have timed out", timedOut.Load())
 	})
 }
+
+func TestRunningPoolsAndPublishersNeedTheirOwnPrefixes(t *testing.T) {
+	for name, start := range map[string]func(e *env, host string) (place func() error){
+		"pool": func(e *env, host string) func() error {
+			pool, err := startPool(e.t.Context(), e.nc, host)
+			require.NoError(e.t, err)
+			e.t.Cleanup(func() { _ = pool.Close(context.Background()) }) // fails if the test has fenced it
+			return func() error {
+				return placeOrder(e.t.Context(), pool, orderRecord(host), &kgo.Record{Topic: "payments"})
+			}
+		},
+		"publisher": func(e *env, host string) func() error {
+			pub, err := publisher.New(e.nc, "checkout-"+host)
+			require.NoError(e.t, err)
+			e.t.Cleanup(func() { _ = pub.Close(context.Background()) }) // fails if the test has fenced it
+			require.NoError(e.t, pub.Initialize(e.t.Context()))
+			return func() error { return pub.Publish(e.t.Context(), orderRecord(host)) }
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			besideItsOmission(t, func(t *testing.T, e *env, isFollowed bool) {
+				first, second := start(e, "a"), start(e, ifFollowed(isFollowed, "b", "a"))
+				require.Equal(t, !isFollowed, txnsession.IsFenced(first()))
+				require.NoError(t, second())
+				e.requireOrders(ifFollowed(isFollowed, "a b", "a"))
+			})
+		})
+	}
+}

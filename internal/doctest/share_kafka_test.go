@@ -138,3 +138,65 @@ func TestBrokerDeadLettersARecordThatAClaimHasCommitted(t *testing.T) {
 	require.NoError(t, fetches.Err())
 	require.Equal(t, "tea", string(fetches.Records()[0].Value))
 }
+
+// Each order takes 100 ms, so 20 fit into a lock. This release redelivers all records of a fetch together, however few
+// the next fetch requests. txntest does not model that.
+func TestSlowConsumerOnKafka41NeedsBatchesAndFetchesThatFitALock(t *testing.T) {
+	const orders = 200
+	c := kafkatest.Shared(t, kafkatest.Kafka41())
+	for name, tt := range map[string]struct {
+		batch      int
+		maxRecords int32
+		getsAll    bool
+	}{
+		"small batches and fetches": {10, 10, true},
+		"only small batches":        {10, 500, false},
+		"only small fetches":        {orders, 10, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ctx, topic, group := t.Context(), kafkatest.Topic(t, c, 1), kafkatest.UniqueID(t)
+			nc, err := netclient.New(c.Opts()...)
+			require.NoError(t, err)
+			defer nc.Close()
+			require.NoError(t, shareconsumer.SetGroupConfig(ctx, nc, group, map[string]string{
+				"share.auto.offset.reset": "earliest", "share.record.lock.duration.ms": "2000",
+			}))
+			writer, err := kgo.NewClient(append(c.Opts(), kgo.DefaultProduceTopic(topic), kgo.ManualFlushing())...)
+			require.NoError(t, err)
+			defer writer.Close()
+			for range orders / tt.batch {
+				for range tt.batch {
+					writer.Produce(ctx, kgo.StringRecord("tea"), nil)
+				}
+				require.NoError(t, writer.Flush(ctx))
+			}
+			consumer, err := shareconsumer.New(nc, group, shareconsumer.Topics(topic), shareconsumer.MaxRecords(tt.maxRecords))
+			require.NoError(t, err)
+			defer consumer.Close(ctx)
+
+			polled := pollSlowly(ctx, consumer, orders)
+			require.Positive(t, polled)
+			require.Equal(t, tt.getsAll, polled == orders, "Poll has returned %d orders", polled)
+		})
+	}
+}
+
+// pollSlowly returns how many different orders it gets before it has n, or none arrives for 20 s.
+func pollSlowly(ctx context.Context, consumer *shareconsumer.Consumer, n int) int {
+	polled := make(map[int64]bool)
+	for len(polled) < n {
+		quiet, cancel := context.WithTimeout(ctx, 20*time.Second)
+		batch, err := consumer.Poll(quiet, 1)
+		cancel()
+		if err != nil {
+			break
+		}
+		for _, r := range batch.Records {
+			polled[r.Offset] = true
+			<-time.After(100 * time.Millisecond) // the work
+			r.Ack(kgo.AckAccept)
+		}
+	}
+	return len(polled)
+}

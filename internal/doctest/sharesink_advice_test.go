@@ -101,16 +101,24 @@ func TestSinkLosesAnOutagesRecordsOnlyWithoutAnySafeguard(t *testing.T) {
 }
 
 func TestSinkWritesWhatWasProducedForAFailedRecord(t *testing.T) {
-	withCluster(t, func(t *testing.T, e *env) {
-		e.write("garbage")
+	besideItsOmission(t, func(t *testing.T, e *env, isFollowed bool) {
+		e.write("garbage", "tea")
 		cfg := exactlyOnceSink()
 		cfg.DeadLetterTopic = "bad-orders"
 		sink := sinkOf(cfg, &funcTask{put: func(ctx context.Context, tc sharesink.TaskContext, orders []*shareconsumer.Record) error {
-			produceInvoices(ctx, tc, orders...)
-			return sharesink.RecordErrors{orders[0]: errBadOrder}
+			bad := make(sharesink.RecordErrors)
+			for _, order := range orders {
+				if string(order.Value) == "garbage" {
+					bad[order] = errBadOrder
+				}
+				if bad[order] == nil || !isFollowed {
+					produceInvoices(ctx, tc, order)
+				}
+			}
+			return bad
 		}})
 		require.NoError(t, sink(e.timeout(10*time.Second), e.nc))
-		e.requireCommitted("invoices", "garbage")
+		e.requireCommitted("invoices", ifFollowed(isFollowed, []string{"tea"}, []string{"garbage", "tea"})...)
 		e.requireCommitted("bad-orders", "garbage")
 	})
 }

@@ -67,7 +67,11 @@ var longScenarios = list{
 		"TestSinkWithAPrimaryKeyGetsPastARunAcrossTheEndOfTheWindow",
 	},
 	"txnloop/internal/scorecard": {"TestBadRecords", "TestLiveHeapStaysWithinTheDocumentedLimit", "TestScorecard"},
-	"internal/doctest":           {"TestBrokerOutageDuringACommitLeavesOneOutput", "TestDuplicateThatWaitsOutALongWeekendIsDropped"},
+	"internal/doctest": {
+		"TestBrokerOutageDuringACommitLeavesOneOutput",
+		"TestDuplicateThatWaitsOutALongWeekendIsDropped",
+		"TestSearchForDroppedRecordsNeedsAQuotaOfThreeTimesTheInput",
+	},
 	"txnsession": {
 		"TestBeginAvoidsTheLastEpochOnKafka40",
 		"TestCommitAtTheLastEpoch",
@@ -119,11 +123,13 @@ var longServerWaits = list{
 		"TestAShareGroupContinuesAtAConsumerGroupsFinalOffsets",
 		"TestBrokerDeadLettersARecordThatAClaimHasCommitted",
 		"TestKafkasScriptsSetUpAndRewindAShareGroup",
+		"TestSlowConsumerOnKafka41NeedsBatchesAndFetchesThatFitALock",
 	},
 	"shareconsumer": {"TestGroupContinuesOnceItsTruncatedClaimLogIsRecreated"},
 	"state": {
 		"TestAdviceAboutTheCleanupPolicyHoldsOnKafka",
 		"TestTombstonesMustOutlastABrokersDowntime",
+		"TestViewWithSmallFetchesOnKafka28ReadsAllPartitionsOnlyWithoutFetchSessions",
 	},
 	"txnloop": {"TestLargestMetadataSettingHoldsEightTimesTheGaps"},
 }
