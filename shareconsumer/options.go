@@ -115,7 +115,8 @@ func AutoRenew() Opt { return opt{func(c *config) { c.autoRenew = true }} }
 // records than the application managed to poll, and no longer whole batches.
 // Brokers before Kafka 4.2 always return whole batches. On those, without
 // AutoRenew, produce batches small enough to process within one lock duration,
-// or records may reach the delivery limit before any Poll returns them.
+// and set MaxRecords no higher than you can process in that time. Otherwise
+// records may reach the delivery limit before any Poll returns them.
 func MaxRecords(n int32) Opt { return opt{func(c *config) { c.maxRecords = n }} }
 
 // MaxRecordsStrict makes brokers acquire at most MaxRecords per fetch
