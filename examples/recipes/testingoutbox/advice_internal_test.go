@@ -1,0 +1,54 @@
+package testingoutbox
+
+import (
+	"context"
+	"database/sql"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/inbox"
+	"github.com/ktxn/ktxn/outbox"
+	"github.com/ktxn/ktxn/state"
+	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnloop/txnlooptest"
+)
+
+func TestSecondOrderShipsOnlyWithItsOwnOffset(t *testing.T) {
+	for offset, want := range map[int64]int{0: 1, 1: 2} {
+		db, out, ship := setUp(t)
+		for _, at := range []int64{0, offset} {
+			_, err := txnlooptest.Replay(t.Context(), ship, &kgo.Record{Topic: "orders", Offset: at, Key: []byte("tea")})
+			require.NoError(t, err)
+		}
+		rows, err := out.Waiting(t.Context(), db, "shipments", 10)
+		require.NoError(t, err)
+		require.Len(t, rows, want)
+	}
+}
+
+func TestValueThatIsSetInsideTheInboxIsLostWhenTheCallIsRepeated(t *testing.T) {
+	table := state.NewTable("totals", state.JSON[int]())
+	for _, isInside := range []bool{false, true} {
+		db, _, _ := setUp(t)
+		in := inbox.New(outbox.SQLite, "shipping")
+		handle := func(ctx context.Context, tx *txnloop.Tx, orders []*kgo.Record) error {
+			if !isInside {
+				require.NoError(t, table.Set(tx, orders[0], 1))
+			}
+			return inbox.Handler(in, inbox.SQL(db), func(_ context.Context, _ *sql.Tx, order *kgo.Record) error {
+				if isInside {
+					return table.Set(tx, order, 1)
+				}
+				return nil
+			})(ctx, tx, orders)
+		}
+		values := txnlooptest.NewTable(state.JSON[int]())
+		_, err := values.Replay(t.Context(), handle, &kgo.Record{Topic: "orders", Key: []byte("tea")})
+		require.NoError(t, err)
+		_, hasValue, err := values.Get([]byte("tea"))
+		require.NoError(t, err)
+		require.Equal(t, !isInside, hasValue)
+	}
+}
