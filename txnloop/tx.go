@@ -103,8 +103,8 @@ func (t *Tx) IsProbe() bool { return t.isProbe }
 // that returns [RetryAfter], so Attempt would stay at 1. Output that no broker accepts counts too, if its
 // transaction has only r. Other aborted transactions, probes and postponements do not count.
 //
-// The count is in the member's memory. It starts again at 1 after a restart, when the partition is assigned
-// anew, or when a share group delivers the record to another member.
+// The count is in the member's memory. It starts over at 1 after a restart, when the partition is assigned
+// again, or when a share group delivers the record to another member.
 //
 // r is one of the handler's records, or a copy with its topic, partition and offset. For any other record,
 // Attempt returns 1.
