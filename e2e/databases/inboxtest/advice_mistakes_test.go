@@ -112,7 +112,7 @@ func TestLockTimeoutIsRecognizedOnlyIfTheDriversErrorIsWrapped(t *testing.T) {
 	on(t, postgres, func(k *kit) {
 		holder, err := k.plain.BeginTx(k.Context(), nil)
 		require.NoError(k, err)
-		defer holder.Rollback()
+		defer func() { _ = holder.Rollback() }() // only releases the lock
 		_, err = holder.Exec("LOCK TABLE effects")
 		require.NoError(k, err)
 		for format, want := range map[string]bool{"saving: %w": true, "saving: %v": false} {
