@@ -1,6 +1,7 @@
 package txnsession_test
 
 import (
+	"context"
 	"errors"
 	"testing"
 	"testing/synctest"
@@ -10,22 +11,18 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
-
-func pass(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
-	synctest.Wait()
-}
 
 // warm returns a session whose connections are open and whose versions were just cached.
 func (k *kit) warm() *txnsession.Session {
 	k.Helper()
 	s := k.ready("id")
 	k.commitNext(s, "a")
-	pass(2 * time.Second)
+	bubble.Pass(2 * time.Second)
 	k.commitEmpty(s)
 	k.Net.Reset()
 	return s
@@ -45,7 +42,7 @@ func TestBeginDoesNotWaitForTheVersionBeforeTV2(t *testing.T) {
 		}
 		require.Empty(t, k.Net.Log())
 
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		held := k.inject(kmsg.ApiVersions, faultnet.Delay, forever, 0)
 		began := time.Now()
 		for range 20 {
@@ -59,7 +56,7 @@ func TestBeginDoesNotWaitForTheVersionBeforeTV2(t *testing.T) {
 		synctest.Wait()
 
 		k.Net.Reset()
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		require.Zero(t, k.Requests(kmsg.ApiVersions), "an idle session refreshes nothing")
 	}, txntest.TransactionVersion(0))
 }
@@ -68,11 +65,11 @@ func TestBeginDoesNotWaitForTheVersionBeforeTV2(t *testing.T) {
 func TestBeginNoticesAnUpgrade(t *testing.T) {
 	for name, wait := range map[string]func(*kit, *txnsession.Session){
 		"in the background": func(k *kit, s *txnsession.Session) {
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			k.commitEmpty(s)
 			synctest.Wait()
 		},
-		"after a pause": func(*kit, *txnsession.Session) { pass(2 * time.Second) },
+		"after a pause": func(*kit, *txnsession.Session) { bubble.Pass(2 * time.Second) },
 		"from another broker's response": func(k *kit, _ *txnsession.Session) {
 			_, err := k.nc.TransactionVersion(k.Ctx())
 			require.NoError(k, err)
@@ -84,7 +81,7 @@ func TestBeginNoticesAnUpgrade(t *testing.T) {
 					r.(*kmsg.ApiVersionsResponse).FinalizedFeatures = nil
 				})
 				s := k.ready("id")
-				pass(2 * time.Second)
+				bubble.Pass(2 * time.Second)
 				bumps := func() bool {
 					require.NoError(t, s.Begin(k.Ctx()))
 					epoch := s.ProducerEpoch()
@@ -162,4 +159,21 @@ func TestOnlyABatchThatMayArriveAgainCostsAnEpoch(t *testing.T) {
 			})
 		})
 	}
+}
+
+// beginUnlessOpen is a snippet of docs/kips.md.
+func beginUnlessOpen(ctx context.Context, session *txnsession.Session) error {
+	if session.State() == txnsession.StateInTransaction {
+		return nil
+	}
+	return session.Begin(ctx)
+}
+
+func TestKIPSourceTaskBeginsOnce(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		session := e.Initialized("source")
+		require.NoError(t, beginUnlessOpen(t.Context(), session))
+		require.NoError(t, beginUnlessOpen(t.Context(), session))
+		require.ErrorIs(t, session.Begin(t.Context()), txnsession.ErrState)
+	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -254,5 +255,39 @@ func TestCloseAfterAFailedInitialize(t *testing.T) {
 			require.Equal(t, []txnsession.Verdict{txnsession.Aborted}, w.settled)
 			require.Empty(t, k.committed())
 		}
+	})
+}
+
+// docs/transactions.md advises finishing with a context that outlives the signal.
+func TestLastTransactionIsFinishedWithAContextThatOutlivesTheSignal(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		signaled, signal := context.WithCancel(t.Context())
+		session := e.Initialized("orders-0")
+		p := e.Begin(session, "tea")
+		signal()
+		ctx := bubble.IfFollowed(isFollowed, context.WithoutCancel(signaled), signaled)
+		p.Produce(ctx, bubble.Order("cake"), nil)
+		require.Equal(t, isFollowed, session.Commit(ctx) == nil)
+		require.NoError(t, p.Close(signaled))
+		require.NoError(t, session.Close(signaled))
+		e.RequireOpen()
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea cake", ""))
+	})
+}
+
+// docs/transactions.md advises closing the netclient last.
+func TestSessionCanAbortOnlyBeforeItsNetclientIsClosed(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		nc, err := e.Cluster.NewClient()
+		require.NoError(t, err)
+		defer nc.Close()
+		session := (&bubble.Env{T: t, Cluster: e.Cluster, Client: nc}).Initialized("orders-0")
+		e.Begin(session, "unfinished")
+		if !isFollowed {
+			nc.Close()
+		}
+		_ = session.Close(t.Context()) // what counts is the transaction
+		e.Write("behind")
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "behind", ""))
 	})
 }

@@ -1,6 +1,7 @@
 package txnsession_test
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"testing"
@@ -8,9 +9,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 func TestLeftovers(t *testing.T) {
@@ -124,4 +128,49 @@ func TestLeftoverAsText(t *testing.T) {
 	}
 	require.NoError(t, json.Unmarshal([]byte("null"), &back))
 	require.Equal(t, l, back)
+}
+
+// cleanUp is a snippet of docs/reference/prepared-transactions.md.
+func cleanUp(ctx context.Context, committer *txnsession.Committer) error {
+	left, err := committer.Leftovers(ctx, "sink-7-") // open transactions of these IDs
+	if err != nil {
+		return err
+	}
+	for _, l := range left {
+		fmt.Println(l) // ID, state, start, timeout, partitions
+	}
+	return committer.AbortLeftovers(ctx, left).FirstErr()
+}
+
+func TestCleanUpAbortsOnlyItsPrefix(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.Begin(e.Initialized("sink-7-0"), "abandoned")
+		e.Write("blocked")
+		e.Begin(e.Initialized("sink-70-0"), "in progress")
+		e.RequireCommitted("orders")
+
+		committer, err := txnsession.NewCommitter(e.Client)
+		require.NoError(t, err)
+		require.NoError(t, cleanUp(t.Context(), committer))
+		e.RequireCommitted("orders", "blocked")
+		e.RequireOpen("sink-70-0")
+	})
+}
+
+// docs/reference/prepared-transactions.md advises a prefix that matches only dead writers.
+func TestAbortedLeftoverOfARunningWriterTearsItsTransactionBeforeTV2(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("sink-7-0")
+		p := e.Begin(session, "tea")
+		if isFollowed {
+			e.Initialized("sink-7-0")
+		}
+		committer, err := txnsession.NewCommitter(e.Client)
+		require.NoError(t, err)
+		require.NoError(t, cleanUp(t.Context(), committer))
+		p.Produce(t.Context(), &kgo.Record{Topic: "payments", Value: []byte("250")}, nil)
+		require.Equal(t, !isFollowed, session.Commit(t.Context()) == nil)
+		e.RequireOrders("")
+		e.RequireCommitted("payments", bubble.IfFollowed(isFollowed, nil, []string{"250"})...)
+	}, txntest.TransactionVersion(0))
 }

@@ -6,6 +6,9 @@ import (
 	"sync/atomic"
 )
 
+// Update is the flag -update, which the internal and the external tests share.
+var Update = update
+
 // QueryCoordinator sends a request on the session's coordinator connection.
 func QueryCoordinator(ctx context.Context, s *Session) error {
 	_, err := s.describe(ctx)

@@ -3,11 +3,19 @@ package txnsession_test
 import (
 	"context"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // prepareEmpty prepares an empty transaction, and ends it with end. It returns the bare identity.
@@ -163,4 +171,47 @@ func TestWriterContinuesAfterAnotherProcessHasAbortedItsEmptyHandOff(t *testing.
 			require.Contains(t, k.committed(), "next")
 		})
 	}
+}
+
+// docs/releases/1185f17c.md advises reading the identity after Prepare.
+func TestIdentityFromBeforeAnEmptyPrepareCommitsTheNextTransaction(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("writer")
+		e.Begin(session)
+		id, epoch := session.ProducerID(), session.ProducerEpoch()
+		_, err := session.Prepare(t.Context())
+		require.NoError(t, err)
+		if isFollowed {
+			id, epoch = session.ProducerID(), session.ProducerEpoch()
+		}
+		require.NoError(t, session.Commit(t.Context()))
+
+		e.Begin(session, "unfinished")
+		require.NoError(t, resumeFromEpoch(t.Context(), e.Client, "writer", id, epoch))
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "", "unfinished"))
+	})
+}
+
+// docs/releases/1185f17c.md warns that the ID of such a writer expires.
+func TestIDOfAWriterThatOnlyPreparesEmptyTransactionsExpires(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		session := e.Initialized("idle")
+		for range 20 {
+			require.NoError(t, session.Begin(t.Context()))
+			_, err := session.Prepare(t.Context())
+			require.NoError(t, err)
+			require.NoError(t, session.Commit(t.Context()))
+			time.Sleep(5 * time.Second) // the bubble's clock
+		}
+		described, err := kadm.NewClient(e.Client.KgoClient()).DescribeTransactions(t.Context(), "idle")
+		require.NoError(t, err)
+		require.ErrorIs(t, described["idle"].Err, kerr.TransactionalIDNotFound)
+
+		out, err := producer.For(session)
+		require.NoError(t, err)
+		require.NoError(t, session.Begin(t.Context()))
+		out.Produce(t.Context(), &kgo.Record{Topic: "orders"}, nil)
+		err = session.Commit(t.Context())
+		require.True(t, txnsession.IsNotCommitted(err), "%v", err)
+	}, txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"transactional.id.expiration.ms": "30000"})))
 }

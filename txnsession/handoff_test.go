@@ -11,7 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -66,7 +69,7 @@ func TestResumeReportsACommitOfAnOlderClient(t *testing.T) {
 				log := k.withLog()
 				s := k.ready("id")
 				k.commitNext(s, "first")
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				require.NoError(t, s.Begin(k.Ctx()))
 				require.NoError(t, work(k, s))
 				handed := bare(s)
@@ -144,7 +147,7 @@ func TestDoLeavesAPreparedTransactionToItsCommitter(t *testing.T) {
 		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
 		require.Len(t, log.Lines(warning), 1)
 
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		require.NoError(t, k.resume(saved).Commit(k.Ctx()))
 		require.Equal(t, []string{"committed by Do", "saved"}, k.committed())
 	})
@@ -161,5 +164,89 @@ func TestRecoveryLogsItsWaitForTheWitness(t *testing.T) {
 
 		require.NoError(t, k.resume(saved).Commit(k.Ctx()))
 		require.Len(t, log.Lines("still waiting for the leader of a partition that has a transaction's outcome"), 1)
+	})
+}
+
+// prepareRecords is a snippet of docs/two-phase-commit.md.
+func prepareRecords(ctx context.Context, nc *netclient.Client, id string, records []*kgo.Record) (txnsession.PreparedTxn, error) {
+	var none txnsession.PreparedTxn
+	session, err := txnsession.New(nc, id, txnsession.TransactionTimeout(10*time.Minute))
+	if err != nil {
+		return none, err
+	}
+	defer session.Close(ctx) // aborts the transaction unless it is prepared
+	p, err := producer.New(session)
+	if err != nil {
+		return none, err
+	}
+	if err := session.Initialize(ctx); err != nil { // aborts the ID's open transaction, even a prepared one
+		return none, err
+	}
+	if err := session.Begin(ctx); err != nil {
+		return none, err
+	}
+	for _, r := range records {
+		p.Produce(ctx, r, nil) // Prepare reports a failure
+	}
+	return session.Prepare(ctx)
+}
+
+// crashAfterPrepare leaves a prepared transaction whose one record is its ID.
+func crashAfterPrepare(e *bubble.Env, id string, opts ...txnsession.Opt) txnsession.PreparedTxn {
+	session := e.Initialized(id, opts...)
+	e.Begin(session, id)
+	prepared, err := session.Prepare(e.T.Context())
+	require.NoError(e.T, err)
+	require.NoError(e.T, session.Close(e.T.Context()))
+	return prepared
+}
+
+// docs/two-phase-commit.md advises committing a saved transaction before its ID is initialized again.
+func TestSavedTransactionIsCommittedBeforeItsIDIsInitialized(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		saved, err := prepareRecords(t.Context(), e.Client, "writer", []*kgo.Record{bubble.Order("tea")})
+		require.NoError(t, err)
+		if isFollowed {
+			require.NoError(t, resume(t.Context(), e.Client, saved))
+		}
+		_, err = prepareRecords(t.Context(), e.Client, "writer", []*kgo.Record{bubble.Order("cake")})
+		require.NoError(t, err)
+		require.Equal(t, !isFollowed, txnsession.IsNotCommitted(resume(t.Context(), e.Client, saved)))
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", ""))
+	})
+}
+
+// docs/two-phase-commit.md advises calling Commit even if another process has committed.
+func TestWriterWithoutAPoolAlsoCommitsOnItsOwnSession(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("writer")
+		e.Begin(session, "tea")
+		saved, err := session.Prepare(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, resume(t.Context(), e.Client, saved))
+		if isFollowed {
+			require.NoError(t, session.Commit(t.Context()))
+		}
+		require.Equal(t, isFollowed, session.Begin(t.Context()) == nil)
+		e.RequireOrders("tea")
+	})
+}
+
+// docs/reference/prepared-transactions.md advises calling Prepare before reading the identity.
+func TestIdentityThatIsReadWithoutPrepareCommitsAPart(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("writer")
+		p := e.Begin(session, "tea")
+		p.Produce(t.Context(), &kgo.Record{Value: make([]byte, 2<<20)}, nil)
+		var err error
+		if isFollowed {
+			_, err = session.Prepare(t.Context())
+		} else {
+			err = p.Flush(t.Context())
+		}
+		if err == nil {
+			require.NoError(t, resumeFromEpoch(t.Context(), e.Client, "writer", session.ProducerID(), session.ProducerEpoch()))
+		}
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "", "tea"))
 	})
 }

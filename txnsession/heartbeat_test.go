@@ -2,6 +2,7 @@ package txnsession_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -10,8 +11,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/heartbeat"
 	"github.com/ktxn/ktxn/internal/kafka/wire"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -32,7 +36,7 @@ var heartbeats = []txnsession.Opt{
 // sent at the last instant, which the next call would otherwise count.
 func (k *kit) heartbeatsWithin(d time.Duration) int {
 	n := k.cluster.Requests(wire.TxnHeartbeatKey)
-	pass(d)
+	bubble.Pass(d)
 	return k.cluster.Requests(wire.TxnHeartbeatKey) - n
 }
 
@@ -79,7 +83,7 @@ func TestHeartbeatsEndWithTheTransaction(t *testing.T) {
 // heartbeatCalls are the ways in which a session learns the response to a heartbeat.
 var heartbeatCalls = map[string]func(*kit, *txnsession.Session) error{
 	"automatic": func(k *kit, s *txnsession.Session) error {
-		pass(sessionTimeout)
+		bubble.Pass(sessionTimeout)
 		return s.Commit(k.Ctx())
 	},
 	"by hand": func(k *kit, s *txnsession.Session) error { return s.Heartbeat(k.Ctx()) },
@@ -143,14 +147,14 @@ func TestHeartbeatsBeforeTheFirstRecordArrives(t *testing.T) {
 		s := k.begun("id", heartbeats...)
 		p, err := producer.New(s, kgo.DefaultProduceTopic(topic))
 		require.NoError(t, err)
-		pass(10 * sessionTimeout)
+		bubble.Pass(10 * sessionTimeout)
 		require.NoError(t, s.Heartbeat(k.Ctx()))
 		require.Greater(t, none.Hits(), 20)
 
 		held := k.inject(kmsg.Produce, faultnet.DelayRequest, 1, 0)
 		written := make(chan error, 1)
 		p.Produce(t.Context(), kgo.StringRecord("r"), func(_ *kgo.Record, err error) { written <- err })
-		pass(2 * sessionTimeout)
+		bubble.Pass(2 * sessionTimeout)
 		require.Equal(t, 1, held.Hits())
 		none.Remove()
 		held.Release()
@@ -167,7 +171,7 @@ func TestHeartbeatFindsANewOwner(t *testing.T) {
 	withHeartbeats(t, func(t *testing.T, k *kit) {
 		s, _ := k.open("id", "r", heartbeats...)
 		owner := k.takeOver("id")
-		pass(sessionTimeout / 2)
+		bubble.Pass(sessionTimeout / 2)
 		require.Equal(t, txnsession.StateFatalError, s.State())
 		require.True(t, txnsession.IsFenced(s.Err()), "%v", s.Err())
 		k.commitNext(owner, "owner's")
@@ -179,12 +183,12 @@ func TestHookHeartbeatMiss(t *testing.T) {
 	withHeartbeats(t, func(t *testing.T, k *kit) {
 		rec := k.record()
 		s, _ := k.open("id", "r", heartbeats...)
-		pass(sessionTimeout / 2) // after the first heartbeat
+		bubble.Pass(sessionTimeout / 2) // after the first heartbeat
 		for range 3 {
 			k.Net.BlackholeAll()
-			pass(sessionTimeout * 3 / 4)
+			bubble.Pass(sessionTimeout * 3 / 4)
 			k.Net.HealAll()
-			pass(sessionTimeout)
+			bubble.Pass(sessionTimeout)
 		}
 		require.NoError(t, s.Commit(k.Ctx()))
 		rounds := 0
@@ -214,7 +218,7 @@ func TestHeartbeatsOfAPreparedTransactionContinue(t *testing.T) {
 		require.NoError(t, err)
 		k.respondToHeartbeats(forever, kerr.UnknownServerError)
 		before := k.Requests(wire.TxnHeartbeatKey)
-		pass(5 * sessionTimeout)
+		bubble.Pass(5 * sessionTimeout)
 		require.Greater(t, k.Requests(wire.TxnHeartbeatKey), before+10)
 		require.Equal(t, txnsession.StatePrepared, s.State())
 	})
@@ -262,5 +266,90 @@ func TestRequireHeartbeatAlone(t *testing.T) {
 		require.Zero(t, k.heartbeatsWithin(30*time.Second))
 		require.NoError(t, s.Heartbeat(k.Ctx()))
 		require.Equal(t, 1, k.cluster.Requests(wire.TxnHeartbeatKey))
+	})
+}
+
+// startWithHeartbeats is a snippet of docs/kips.md.
+func startWithHeartbeats(ctx context.Context, nc *netclient.Client, id string) (*txnsession.Session, error) {
+	session, err := txnsession.New(nc, id,
+		txnsession.TransactionTimeout(10*time.Minute),        // for a slow process
+		txnsession.TransactionSessionTimeout(10*time.Second), // for a dead one
+		txnsession.RequireHeartbeat())
+	if err != nil {
+		return nil, err
+	}
+	if err := session.Initialize(ctx); err != nil {
+		return nil, errors.Join(err, session.Close(ctx)) // ErrHeartbeatUnsupported on released Kafka
+	}
+	return session, nil
+}
+
+func TestKIPHeartbeatsTellASlowProcessFromADeadOne(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		slow, err := startWithHeartbeats(t.Context(), e.Client, "slow")
+		require.NoError(t, err)
+		defer slow.Close(t.Context())
+		e.Begin(slow, "slow")
+
+		nc, err := e.Cluster.NewClient()
+		require.NoError(t, err)
+		defer nc.Close()
+		dead, err := startWithHeartbeats(t.Context(), nc, "dead")
+		require.NoError(t, err)
+		defer dead.Close(t.Context())
+		e.Begin(dead, "dead")
+		nc.Close()
+		e.RequireOpen("dead", "slow")
+
+		<-e.Within(15 * time.Second).Done()
+		e.RequireOpen("slow")
+
+		<-e.Within(5 * time.Minute).Done()
+		require.NoError(t, slow.Commit(t.Context()))
+		e.RequireCommitted("orders", "slow")
+	}, txntest.KIP1309())
+}
+
+func TestKIPRequiredHeartbeatsFailWithoutBrokerSupport(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		_, err := startWithHeartbeats(t.Context(), e.Client, "writer")
+		require.ErrorIs(t, err, txnsession.ErrHeartbeatUnsupported)
+	})
+}
+
+// commitOnceDecided is a snippet of docs/kips.md.
+func commitOnceDecided(ctx context.Context, held *txnsession.Session, decided <-chan struct{}) error {
+	loop := heartbeat.Start(ctx, 3*time.Second, 10*time.Second, func(ctx context.Context) (time.Duration, error) {
+		return 0, held.Heartbeat(ctx)
+	})
+	defer loop.Stop()
+	select {
+	case <-decided:
+		return held.Commit(ctx)
+	case <-loop.Done():
+		return loop.Err() // without heartbeats, the coordinator aborts
+	}
+}
+
+func TestKIPHeartbeatsKeepAResumedTransactionOpen(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		prepared := crashAfterPrepare(e, "slow", txnsession.TransactionSessionTimeout(10*time.Second))
+		held, err := txnsession.ResumePrepared(e.Client, prepared)
+		require.NoError(t, err)
+		defer held.Close(t.Context())
+		require.NoError(t, commitOnceDecided(t.Context(), held, e.Within(40*time.Second).Done()))
+		e.RequireCommitted("orders", "slow")
+	}, txntest.KIP1309())
+}
+
+func TestKIPHeartbeatLoopStopsWaitingWithoutBrokerSupport(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		held, err := txnsession.ResumePrepared(e.Client, crashAfterPrepare(e, "slow"))
+		require.NoError(t, err)
+		defer held.Close(t.Context())
+		began := time.Now()
+		require.Error(t, commitOnceDecided(t.Context(), held, e.Within(40*time.Second).Done()))
+		require.InDelta(t, 10, time.Since(began).Seconds(), 1)
+		e.RequireOpen("slow")
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -64,11 +65,11 @@ func TestHooksFollowTheStates(t *testing.T) {
 	onTV2(t, func(t *testing.T, k *kit) {
 		rec := k.record()
 		s, w := k.open("id", "r")
-		pass(time.Second) // the recorder ignores a transaction without an age
+		bubble.Pass(time.Second) // the recorder ignores a transaction without an age
 		require.NoError(t, s.Commit(k.Ctx()))
 		require.NoError(t, s.Begin(k.Ctx()))
 		require.NoError(t, w.write(0, "x"))
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		w.txn.Fail(kerr.OutOfOrderSequenceNumber)
 		require.NoError(t, s.Abort(k.Ctx()))
 		require.NoError(t, s.Close(k.Ctx()))

@@ -3,17 +3,24 @@ package txnsession_test
 import (
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
 
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // Invariant 5: once another session has taken over, every call gives the same error and sends
@@ -233,4 +240,92 @@ func TestForgottenOrTakenOver(t *testing.T) {
 			require.Equal(t, fenced, txnsession.IsFenced(err), "%s: %v", name, err)
 		}
 	})
+}
+
+// docs/transactions.md advises an ID for each running instance, and docs/errors.md no new session after a fence.
+func TestRunningInstancesNeedTheirOwnIDs(t *testing.T) {
+	for name, c := range map[string]struct {
+		secondID       string
+		recreatesFirst bool
+		want           string
+	}{
+		"own IDs":                       {"orders-1", false, "tea cake"},
+		"same ID":                       {"orders-0", false, "cake"},
+		"a new session after the fence": {"orders-0", true, ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				first := e.Initialized("orders-0")
+				e.Begin(first, "tea")
+				second := e.Initialized(c.secondID)
+				e.Begin(second, "cake")
+
+				err := first.Commit(t.Context())
+				if c.secondID == "orders-0" {
+					require.True(t, txnsession.IsFenced(err) && txnsession.IsFatal(err), "%v", err)
+					require.False(t, mayCreateNewSession(err))
+				} else {
+					require.NoError(t, err)
+				}
+
+				if c.recreatesFirst {
+					e.Initialized("orders-0")
+					err = second.Commit(t.Context())
+					require.True(t, txnsession.IsFenced(err), "%v", err)
+				} else {
+					require.NoError(t, second.Commit(t.Context()))
+				}
+				e.RequireOrders(c.want)
+			})
+		})
+	}
+}
+
+// docs/migrating.md advises keeping the transactional IDs of a program without a consumer group.
+func TestASessionFencesAnOldProcessOnlyWithItsTransactionalID(t *testing.T) {
+	for id, want := range map[string][]string{"orders-0": {"new"}, "another": {"old", "new"}} {
+		bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+			old := e.BeginWithKgo("orders-0")
+			session := e.Initialized(id)
+			e.Begin(session, "new")
+			require.NoError(t, session.Commit(t.Context()))
+			err := old.EndTransaction(t.Context(), kgo.TryCommit)
+			require.Equal(t, id == "orders-0", err != nil, "%v", err)
+			e.RequireCommitted("orders", want...)
+		})
+	}
+}
+
+// The application "audit" is configured by mistake with a transactional ID of "shop".
+// docs/security.md advises granting each prefix to one application.
+func TestPrefixThatOnlyOneApplicationIsGrantedCannotBeFenced(t *testing.T) {
+	for name, isFollowed := range map[string]bool{"separate prefixes": true, "shared prefix": false} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				write := func(kind kmsg.ACLResourceType, prefix string) kfake.ACL {
+					return kfake.ACL{Resource: kind, Name: prefix, Pattern: kmsg.ACLResourcePatternTypePrefixed, Operation: kmsg.ACLOperationWrite, Allow: true}
+				}
+				const ids = kmsg.ACLResourceTypeTransactionalId
+				cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.SeedTopics(1, "orders"), txntest.Superuser("PLAIN", "admin", "p"),
+					txntest.KfakeOpts(kfake.EnableACLs(),
+						kfake.User("PLAIN", "shop", "p", write(ids, "shop-"), write(kmsg.ACLResourceTypeTopic, "orders")),
+						kfake.User("PLAIN", "audit", "p", write(ids, bubble.IfFollowed(isFollowed, "audit-", "shop-")))))
+				as := func(user string) *bubble.Env {
+					nc, err := netclient.New(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.Dialer(testkit.DialerOf(t, cluster.Opts())),
+						kgo.SASL(plain.Auth{User: user, Pass: "p"}.AsMechanism()))
+					require.NoError(t, err)
+					t.Cleanup(nc.Close)
+					return &bubble.Env{T: t, Cluster: cluster, Client: nc}
+				}
+				shop := as("shop")
+				session := shop.Initialized("shop-0")
+				shop.Begin(session, "tea")
+
+				err := as("audit").NewSession("shop-0").Initialize(t.Context())
+				require.ErrorIs(t, err, bubble.IfFollowed[error](isFollowed, kerr.TransactionalIDAuthorizationFailed, nil))
+				require.Equal(t, !isFollowed, txnsession.IsFenced(session.Commit(t.Context())))
+				shop.RequireOrders(bubble.IfFollowed(isFollowed, "tea", ""))
+			})
+		})
+	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
@@ -166,5 +167,25 @@ func TestInitializeConnectsDuringItsLookups(t *testing.T) {
 		described.Release()
 		require.NoError(t, <-done)
 		require.Equal(t, before, conns())
+	})
+}
+
+// docs/reference/errors.md advises calling Initialize to continue without the outcome.
+func TestInitializeContinuesAfterAnOutcomeThatCannotBeRead(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		session := after(openSession, loseResponse(commitCall))(e)
+		deny := func(key kmsg.Key, code *kerr.Error) *txntest.Injection {
+			return e.Cluster.Inject(txntest.Fault{Key: int16(key), Node: txntest.AnyNode, Action: txntest.Answer, Code: code.Code, Times: -1})
+		}
+		deny(kmsg.DescribeTransactions, kerr.TransactionalIDAuthorizationFailed)
+		unreadable := deny(kmsg.Fetch, kerr.TopicAuthorizationFailed)
+		require.Equal(t, txnsession.Unknown, verdictOf(e, session))
+		require.ErrorIs(t, session.Begin(t.Context()), txnsession.ErrState)
+
+		require.NoError(t, session.Initialize(t.Context()))
+		e.Begin(session, "cake")
+		require.NoError(t, session.Commit(t.Context()))
+		unreadable.Remove()
+		e.RequireCommitted("orders", "tea", "cake")
 	})
 }

@@ -7,6 +7,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -30,7 +31,7 @@ func TestRestartBetweenTransactionsDoesNotHideALostMarker(t *testing.T) {
 				p := o.connected()
 				o.loseMarkers(p, commit)
 				o.disconnect()
-				o.pass(pause)
+				bubble.Pass(pause)
 				o.begin(p, "second", 20)
 				o.requireOwnOutcomes(p, commit)
 			})
@@ -68,7 +69,7 @@ func TestAbortAfterARestartKeepsALostCommit(t *testing.T) {
 						require.ErrorIs(o, err, txnsession.ErrLostMarker)
 					}
 					o.abort(p)
-					o.pass(time.Minute)
+					bubble.Pass(time.Minute)
 					o.requireSettled(10, "first", "other")
 				})
 			})

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 )
 
@@ -70,7 +71,7 @@ func TestFailedAdditionKeepsLostCommitsDespiteAnOutage(t *testing.T) {
 		down()
 		require.Error(o, p.ProduceSync(o.ctx(), &kgo.Record{Topic: "out"}, &kgo.Record{Topic: "out", Partition: 1}).FirstErr())
 		o.abort(p)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireSettled(10, "first", "other")
 	})
 }

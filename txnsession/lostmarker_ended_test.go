@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -52,7 +53,7 @@ func TestLateWriteDoesNotHideALostAbort(t *testing.T) {
 				p := o.producerOf(o.process(kgo.ConnIdleTimeout(10*time.Minute)), "g/id")
 				o.begin(p, "first", 10)
 				o.timeOutUnnoticed()
-				o.pass(c.age)
+				bubble.Pass(c.age)
 				require.NoError(o, o.produce(p, 0, "late"))
 				if c.fail != nil {
 					require.Error(o, c.fail(o, p))
@@ -77,7 +78,7 @@ func TestTakeoverOnTheSameClientRepairsATransactionThatHasTimedOut(t *testing.T)
 			require.NoError(o, session.Initialize(o.ctx()))
 			require.NoError(o, session.Begin(o.ctx()))
 			require.NoError(o, o.produce(old, 0, "first"))
-			o.pass(2 * time.Minute) // the watcher has had nothing to do
+			bubble.Pass(2 * time.Minute) // the watcher has had nothing to do
 			o.timeOutUnnoticed()
 			require.True(o, o.pending(), "the markers are lost")
 			p := o.producerOf(old.TransactionSession().Client(), "g/id")
@@ -96,7 +97,7 @@ func TestLateWriteOfAReplacedSessionDoesNotHideItsLostAbort(t *testing.T) {
 		p := o.producerOf(old.TransactionSession().Client(), "g/id")
 		restore()
 		require.NoError(o, o.produce(old, 0, "late"))
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(firstAborts)
 		o.begin(p, "second", 20)
 		o.requireOwnOutcomes(p, firstAborts)
@@ -113,9 +114,9 @@ func TestTransactionThatCloseLeftOpenIsWatchedUntilItTimesOut(t *testing.T) {
 		defer cancel()
 		require.Error(o, p.Close(ctx))
 		require.Positive(o, cut.Hits())
-		o.pass(40 * time.Second)
+		bubble.Pass(40 * time.Second)
 		o.timeOutUnnoticed()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(firstAborts)
 	}, superuser)
 }
@@ -132,7 +133,7 @@ func TestTransactionThatHasTimedOutDoesNotJoinALostCommit(t *testing.T) {
 		require.NoError(o, p.Begin(o.ctx()))
 		require.ErrorIs(o, o.produce(p, 0, "second"), txnsession.ErrLostMarker)
 		o.abort(p)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(firstCommits)
 	})
 }
@@ -165,7 +166,7 @@ func TestLostAbortOfAnUnacknowledgedWriteIsRepaired(t *testing.T) {
 				o.abort(p)
 				restore()
 				require.True(o, o.pending())
-				o.pass(time.Minute)
+				bubble.Pass(time.Minute)
 				o.requireFirst(firstCommits)
 			})
 		})
@@ -187,7 +188,7 @@ func TestLostCommitIsRepairedAfterTheNextOffsetsHaveFailed(t *testing.T) {
 		require.Error(o, p.SendOffsets(ctx, map[string]map[int32]kgo.EpochOffset{"in": {0: {Epoch: -1, Offset: 20}}}, txnsession.Unfenced("g")))
 		o.abort(p)
 		restore()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(firstCommits)
 	})
 }
@@ -211,11 +212,11 @@ func TestWarningBeforeTV2HasNoVerdictIfOffsetsMayBeThoseOfTheNextTransaction(t *
 		go func() {
 			sent <- p.SendOffsets(o.ctx(), map[string]map[int32]kgo.EpochOffset{"in": {0: {Epoch: -1, Offset: 20}}}, txnsession.Unfenced("g"))
 		}()
-		o.pass(time.Second)
+		bubble.Pass(time.Second)
 		require.Equal(o, 1, held.Hits())
 		restore := o.cluster.TakeGroupOffline("g")
 		o.disconnect()
-		o.pass(90 * time.Second) // the second transaction times out, and loses its marker
+		bubble.Pass(90 * time.Second) // the second transaction times out, and loses its marker
 		restore()
 		require.ErrorIs(o, <-sent, txnsession.ErrLostMarker)
 
@@ -223,7 +224,7 @@ func TestWarningBeforeTV2HasNoVerdictIfOffsetsMayBeThoseOfTheNextTransaction(t *
 		loading := o.cluster.Inject(txntest.Fault{ // so that no later check corrects what the retry's has found
 			Key: int16(kmsg.DescribeTransactions), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.CoordinatorLoadInProgress.Code, Times: -1,
 		})
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.Positive(o, loading.Hits())
 		require.True(o, o.pending())
 		warnings := log.Entries("cannot be repaired now")
@@ -246,7 +247,7 @@ func TestLostMarkerOfACommitWithoutAResponseIsRepairedAfterClose(t *testing.T) {
 		restore()
 
 		p := o.producerOf(old.TransactionSession().Client(), "g/id")
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(firstCommits)
 		o.begin(p, "second", 20)
 		o.requireOwnOutcomes(p, firstCommits)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -44,7 +45,7 @@ func TestLostMarkerOfARecentTransactionIsFound(t *testing.T) {
 			resp.(*kmsg.OffsetForLeaderEpochResponse).Topics[0].Partitions[0].EndOffset = 0
 		})
 		o.loseMarkers(p, firstCommits)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.Positive(o, edited.Hits())
 		o.requireFirst(firstCommits)
 	})
@@ -57,7 +58,7 @@ func TestLostMarkerIsFoundAfterItsFirstRecordIsDeleted(t *testing.T) {
 			resp.(*kmsg.ListOffsetsResponse).Topics[0].Partitions[0].Offset = 1
 		})
 		o.loseMarkers(p, firstCommits)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.Positive(o, edited.Hits())
 		o.requireFirst(firstCommits)
 	}, reader)
@@ -107,7 +108,7 @@ func TestLostCommitOfWritesThatTheSessionDoesNotSeeIsRepaired(t *testing.T) {
 		require.NoError(o, s.Commit(o.ctx()))
 		restore()
 		o.disconnect()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireSettled(-1, "first")
 	})
 }
@@ -186,7 +187,7 @@ func TestOwnCommitIsNotRepeatedOverTheAbortOfALaterOwner(t *testing.T) {
 	eachOutage(t, func(o *outage) {
 		o.longTransaction("out") // so that the last stable offset says nothing
 		o.handOverAndBack()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.cluster.Advance(time.Hour)
 		require.Equal(o, []string{"first"}, o.visible())
 	}, documented)
@@ -220,11 +221,11 @@ func TestMarkerThatWaitsForAReplicaIsWatched(t *testing.T) {
 		require.NoError(o, o.produce(p, 0, "first"))
 		resume := o.cluster.StallMarkers()
 		o.commit(p)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		restore := o.takeTopicOffline("out")
 		resume()
 		restore()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireSettled(-1, "first")
 	})
 }
@@ -237,7 +238,7 @@ func TestMarkerThatIsLostLateIsRepairedAfterADisruption(t *testing.T) {
 		o.begin(p, "first", 10)
 		resume := o.cluster.StallMarkers()
 		o.end(p, commit)
-		o.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		restore := o.takeOffline()
 		resume()
 		restore()
@@ -264,7 +265,7 @@ func TestIdleSessionNoticesABriefOutageOfItsGroupsCoordinator(t *testing.T) {
 				o.commit(p)
 				require.NoError(o, o.cluster.RestartNode(node))
 				restore()
-				o.pass(time.Minute)
+				bubble.Pass(time.Minute)
 				o.requireSettled(10)
 			})
 		})
@@ -308,7 +309,7 @@ func TestRepeatedMarkerThatIsLostTooIsRepeatedAgain(t *testing.T) {
 		resume()
 		restore()
 		require.True(o, o.pending())
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(firstCommits)
 	}, documented)
 }
@@ -370,7 +371,7 @@ func TestTakeoverOnTheSameClientKeepsAPossiblyLostCommit(t *testing.T) {
 				time.AfterFunc(time.Second, restore)
 				require.ErrorIs(o, o.produce(p, 0, "second"), txnsession.ErrLostMarker)
 				o.abort(p)
-				o.pass(time.Minute)
+				bubble.Pass(time.Minute)
 				o.requireSettled(-1, "g/other", "g/id")
 			}, documented)
 		})
@@ -389,7 +390,7 @@ func TestPredecessorOfAnEarlierProducerIDDoesNotPreventARepair(t *testing.T) {
 			o.abort(p)
 		}
 		o.loseMarkers(p, firstAborts)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireSettled(5, "zero")
 	})
 }

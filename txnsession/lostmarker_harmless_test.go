@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -55,10 +56,10 @@ func TestCheckOfOneGroupLeavesTheOpenOffsetsOfAnother(t *testing.T) {
 		require.NoError(o, o.sendOffset(other, neighbor, 6))
 		o.begin(p, "first", 10)
 		door.Of(nc).NoteOutage()
-		o.pass(25 * time.Second)
+		bubble.Pass(25 * time.Second)
 		require.NoError(o, o.sendOffset(p, neighbor, 7))
 		o.end(p, commit)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(commit)
 		require.Zero(o, o.repairs.Load())
 	}, superuser)
@@ -79,7 +80,7 @@ func TestOffsetsOfOneGroupDoNotDecideTheLostMarkerOfAnother(t *testing.T) {
 			require.ErrorIs(o, err, txnsession.ErrLostMarker)
 		}
 		o.end(p, err == nil && !commit)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(commit)
 	}, superuser, documented)
 }
@@ -98,7 +99,7 @@ func TestRetriedOffsetsAreNotTakenForALostMarker(t *testing.T) {
 		require.NoError(o, o.work(p, "second", 20))
 		require.Equal(o, 1, cut.Hits())
 		o.requireOwnOutcomes(p, commit)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.Zero(o, o.repairs.Load())
 	})
 }
@@ -159,7 +160,7 @@ func TestRestartDoesNotAddAPartitionThatLacksReplicas(t *testing.T) {
 						require.NoError(o, p.Begin(o.ctx()))
 						p.Produce(o.ctx(), &kgo.Record{Topic: "out2", Partition: 1}, nil)
 						o.commit(p)
-						o.pass(15 * time.Second)
+						bubble.Pass(15 * time.Second)
 					}
 					require.NoError(o, p.Close(o.ctx()))
 				}
@@ -242,7 +243,7 @@ func TestCheckOutlastsADeadBroker(t *testing.T) {
 		time.AfterFunc(3*time.Minute, func() { _ = o.cluster.RestartNode(0) }) // the write would time out otherwise
 		require.ErrorIs(o, o.write(p, "out"), txnsession.ErrLostMarker)
 		o.abort(p)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(firstCommits)
 	})
 }
@@ -284,8 +285,8 @@ func TestTakeoverFromAnOlderClientKeepsItsOutcome(t *testing.T) {
 					write("out")
 					restore := o.takeTopicOffline("out")
 					require.NoError(o, cl.EndTransaction(o.ctx(), c.lost))
-					if o.pass(10 * time.Millisecond); c.next != "immediate" {
-						o.pass(time.Second)
+					if bubble.Pass(10 * time.Millisecond); c.next != "immediate" {
+						bubble.Pass(time.Second)
 					}
 					restore()
 					switch c.next {
@@ -306,7 +307,7 @@ func TestTakeoverFromAnOlderClientKeepsItsOutcome(t *testing.T) {
 						require.ErrorContains(o, err, c.problem)
 					}
 					o.abort(p)
-					o.pass(time.Minute)
+					bubble.Pass(time.Minute)
 					if user == documented || c.problem != "" {
 						require.True(o, o.pending())
 					} else {

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -71,9 +72,9 @@ func TestFailedTakeoverDoesNotEndTheOwnersTransaction(t *testing.T) {
 		resume()
 
 		o.begin(owner, "second", 20)
-		o.pass(15 * time.Second)
+		bubble.Pass(15 * time.Second)
 		o.abort(owner)
-		o.pass(time.Second)
+		bubble.Pass(time.Second)
 		o.requireFirst(firstCommits)
 	}, superuser)
 }
@@ -89,7 +90,7 @@ func TestBeginRepairsInManyTopics(t *testing.T) {
 			restores = append(restores, o.takeTopicOffline(topic))
 		}
 		o.abort(p)
-		o.pass(time.Second)
+		bubble.Pass(time.Second)
 		for _, restore := range restores {
 			restore()
 		}
@@ -162,10 +163,10 @@ func TestHealthyClusterGetsFewChecks(t *testing.T) {
 		o.begin(p, "first", 10)
 		o.commit(p)
 		sent = o.checks()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		requireAtMost(2, "an idle session")
 		o.begin(p, "slow", 20)
-		o.pass(30 * time.Second)
+		bubble.Pass(30 * time.Second)
 		o.abort(p)
 		requireAtMost(0, "a transaction after a pause")
 		o.begin(p, "second", 20)

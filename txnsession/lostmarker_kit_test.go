@@ -225,11 +225,6 @@ func (o *outage) loseMarkersAndStayOffline(p *producer.Producer, commit bool) (r
 // disconnect breaks all connections, as the restart of a broker does.
 func (o *outage) disconnect() { o.Helper(); require.NoError(o, o.cluster.RestartNode(0)) }
 
-func (o *outage) pass(d time.Duration) {
-	time.Sleep(d) //nolint:forbidigo // in a bubble
-	synctest.Wait()
-}
-
 func (o *outage) visible() []string {
 	o.Helper()
 	recs, err := o.cluster.ReadCommitted(o.ctx(), "out")

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
@@ -68,7 +69,7 @@ func TestLoopRepairsTheLostCommitOfADeadMember(t *testing.T) {
 					dead, restores := o.process(), make(chan func(), 1)
 					stop := o.loop(dead, in, func() { restores <- o.takeOffline() })
 					restore := <-restores
-					o.pass(time.Second)
+					bubble.Pass(time.Second)
 					stop()
 					dead.Close()
 					restore()
@@ -76,7 +77,7 @@ func TestLoopRepairsTheLostCommitOfADeadMember(t *testing.T) {
 
 					o.loop(o.process(), in, nil)
 					o.input("second")
-					o.pass(2 * time.Minute)
+					bubble.Pass(2 * time.Minute)
 					require.Equal(o, []string{"first", "second"}, o.visible())
 					require.False(o, o.pending())
 				})
@@ -94,7 +95,7 @@ func TestLoopRemembersTheCommitThatItsTakeoverHasErased(t *testing.T) {
 		dead, restores := o.process(), make(chan func(), 1)
 		stop := o.loop(dead, in, func() { restores <- o.takeTopicOffline("out") })
 		restore := <-restores
-		o.pass(time.Second)
+		bubble.Pass(time.Second)
 		dead.Close()
 		stop()
 		restore()
@@ -105,10 +106,10 @@ func TestLoopRemembersTheCommitThatItsTakeoverHasErased(t *testing.T) {
 			Key: int16(kmsg.DescribeTransactions), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.InvalidRequest.Code,
 		})
 		o.loop(o.process(), in, nil)
-		o.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		require.Greater(o, o.cluster.Requests(int16(kmsg.InitProducerID)), inits, "the takeover")
 		o.input("second")
-		o.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		require.Equal(o, []string{"first", "second"}, o.visible())
 		require.False(o, o.pending())
 	})
@@ -149,10 +150,10 @@ func TestClaimWithALostMarkerTakesTheCoordinatorsOutcome(t *testing.T) {
 				restore()
 
 				o.loop(o.process(), in, nil)
-				o.pass(2 * time.Minute)
+				bubble.Pass(2 * time.Minute)
 				require.Equal(o, []string{"first"}, o.visible())
 				fetches := o.cluster.Requests(int16(kmsg.Fetch))
-				o.pass(time.Minute)
+				bubble.Pass(time.Minute)
 				require.Equal(o, fetches, o.cluster.Requests(int16(kmsg.Fetch)), "the member no longer waits for the claim")
 			})
 		})
@@ -184,13 +185,13 @@ func TestLookupOfAClaimsMarkerDoesNotDelayOtherClaims(t *testing.T) {
 
 		o.loop(o.process(), in, nil)
 		o.input("0")
-		o.pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		lookups := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.ListTransactions), Node: txntest.AnyNode, Action: txntest.Delay, Times: -1})
 		defer lookups.Remove()
 		for i := range 8 {
 			require.Len(o, o.visible(), i+1)
 			o.input("next")
-			o.pass(2 * time.Second)
+			bubble.Pass(2 * time.Second)
 		}
 		require.Positive(o, lookups.Hits())
 	})

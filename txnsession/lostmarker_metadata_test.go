@@ -10,6 +10,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -33,7 +34,7 @@ func TestLostCommitThatChangesOnlyMetadataIsRepaired(t *testing.T) {
 			require.ErrorIs(o, err, txnsession.ErrLostMarker)
 		}
 		o.abort(p)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		offsets, err := kadm.NewClient(o.admin).FetchOffsets(o.ctx(), "g")
 		require.NoError(o, err)
 		require.Equal(o, "committed", offsets["in"][0].Metadata)

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnloop"
@@ -53,7 +54,7 @@ func TestRestartedLoopSuspectsLostMarkersAtMostOnce(t *testing.T) {
 				outage()
 				o.input("first")
 				_, stop := o.fanOut(o.process(), in, topics...)
-				o.pass(10 * time.Second)
+				bubble.Pass(10 * time.Second)
 				stop()
 				o.longTransaction(topics...)
 				if attempts > 1 {
@@ -62,7 +63,7 @@ func TestRestartedLoopSuspectsLostMarkersAtMostOnce(t *testing.T) {
 
 				o.input("second")
 				calls, _ := o.fanOut(o.process(), in, topics...)
-				o.pass(time.Minute)
+				bubble.Pass(time.Minute)
 				offset, _ := o.offset()
 				require.EqualValues(o, 2, offset)
 				require.Equal(o, attempts, calls.Load())
@@ -77,7 +78,7 @@ func (o *outage) runMember(in txnloop.Source, value string) {
 	nc := o.process()
 	_, stop := o.fanOut(nc, in, "out")
 	o.input(value)
-	o.pass(time.Minute)
+	bubble.Pass(time.Minute)
 	stop()
 	nc.Close()
 }
@@ -118,7 +119,7 @@ func TestRepairDoesNotFenceTheNextOwner(t *testing.T) {
 			require.NoError(o, next.Begin(o.ctx()))
 			require.NoError(o, o.write(next, elsewhere...))
 			o.commit(next)
-			o.pass(time.Minute)
+			bubble.Pass(time.Minute)
 		}
 	})
 }
@@ -182,7 +183,7 @@ func TestTopicsThatAFailedTransactionDidNotReachAreRepairedToo(t *testing.T) {
 			eachOutage(t, func(o *outage) {
 				topics := o.topics(6)
 				require.Zero(o, o.failuresOfFanOut(ids, topics))
-				o.pass(10 * time.Second)
+				bubble.Pass(10 * time.Second)
 				o.longTransaction(topics...)
 				for _, topic := range topics {
 					o.takeTopicOfflineAndBack(topic)

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -20,7 +21,7 @@ func (o *outage) interruptRepair(fault txntest.Action) (p *producer.Producer, he
 	p = o.producer()
 	o.loseMarkers(p, firstAborts)
 	cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: fault, Times: -1})
-	o.pass(25 * time.Second)
+	bubble.Pass(25 * time.Second)
 	require.Positive(o, cut.Hits())
 	return p, cut.Remove
 }
@@ -42,7 +43,7 @@ func (o *outage) abortWithSameTag() {
 func TestTimeoutOfARepairIsNoTakeover(t *testing.T) {
 	inOutage(t, outageSetup{user: documented, txnVersion: 0}, func(o *outage) {
 		p, heal := o.interruptRepair(txntest.CutBefore)
-		o.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		heal()
 		o.begin(p, "second", 20)
 		o.requireOwnOutcomes(p, firstAborts)
@@ -55,7 +56,7 @@ func TestSuccessorsAbortIsNoTimeoutOfARepair(t *testing.T) {
 		old, heal := o.interruptRepair(txntest.CutAfter)
 		heal()
 		o.abortWithSameTag()
-		o.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		err := old.Begin(o.ctx())
 		require.True(o, txnsession.IsFatal(err), "%v", err)
 	})
@@ -67,10 +68,10 @@ func TestFinishedRepairExplainsNoAbort(t *testing.T) {
 		old := o.producer()
 		o.loseMarkers(old, firstAborts)
 		for o.repairs.Load() == 0 {
-			o.pass(100 * time.Millisecond)
+			bubble.Pass(100 * time.Millisecond)
 		}
 		o.abortWithSameTag()
-		o.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		err := old.Initialize(o.ctx())
 		require.True(o, txnsession.IsFenced(err), "%v", err)
 	})

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txntest"
@@ -60,9 +61,9 @@ func TestRepairRunsWhereTheReleaseOrTheOptionSaysSo(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			inRelease(t, c.release, func(o *outage) {
 				restore := o.loseMarkersAndStayOffline(o.producerOf(o.processWith(c.opts...), "g/id"), firstCommits)
-				o.pass(15 * time.Second)
+				bubble.Pass(15 * time.Second)
 				restore()
-				o.pass(time.Minute)
+				bubble.Pass(time.Minute)
 				require.Equal(o, c.repairs, !o.pending())
 				require.Equal(o, c.repairs, o.repairs.Load() > 0)
 			})
@@ -81,9 +82,9 @@ func TestUnaffectedClusterGetsNoCheck(t *testing.T) {
 					require.NoError(o, o.cluster.MoveLeader("out", 0, node))
 				}
 			}
-			o.pass(time.Duration(restart) * 3 * time.Second)
+			bubble.Pass(time.Duration(restart) * 3 * time.Second)
 			idle := o.cluster.Requests(txntest.AnyKey)
-			o.pass(time.Minute)
+			bubble.Pass(time.Minute)
 			require.LessOrEqual(o, o.cluster.Requests(txntest.AnyKey)-idle, 6, "ApiVersions after the disruption, and its connection")
 			kill(p)
 		}
@@ -116,9 +117,9 @@ func TestRepairRunsUntilEveryBrokerHasResponded(t *testing.T) {
 		}
 		require.True(o, describesAtTakeover())
 		close(reachable)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		describesAtTakeover() // queries the broker again, and does not wait for it
-		o.pass(time.Second)
+		bubble.Pass(time.Second)
 		require.False(o, describesAtTakeover())
 	})
 }
@@ -141,18 +142,18 @@ func TestWriteDuringAnUpgradeWaitsForTheCoordinatorsRelease(t *testing.T) {
 		restore := o.takeTopicOffline("out")
 		o.commit(p)
 		require.NoError(o, p.Begin(o.ctx()))
-		o.pass(time.Second)
+		bubble.Pass(time.Second)
 		require.Positive(o, older.Hits())
 
 		network.DownAll()
 		p.Produce(o.ctx(), &kgo.Record{Topic: "out", Value: []byte("second")}, nil)
-		o.pass(8 * time.Second)
+		bubble.Pass(8 * time.Second)
 		older.Remove()
 		restore()
 		network.UpAll()
 		require.NoError(o, p.Flush(o.ctx()))
 		o.abort(p)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireSettled(10, "first")
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -55,7 +56,7 @@ func TestOwnCommitIsNotRepeatedOverTheOpenOffsetsOfALaterOwner(t *testing.T) {
 		p = o.producerOf(nc, "g/id")
 		restore()
 		o.disconnect()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.NoError(o, p.Begin(o.ctx()))
 		offset, isStable := o.offset()
 		require.False(o, isStable, "a marker has made offset %d stable", offset)
@@ -81,7 +82,7 @@ func TestOwnCommitIsRepeatedInAGroupThatALaterOwnerHasNotWrittenTo(t *testing.T)
 
 		p = o.producerOf(nc, "g/id")
 		o.disconnect()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.NoError(o, p.Begin(o.ctx()))
 		o.requireSettled(10, "first")
 	})
@@ -107,7 +108,7 @@ func TestOwnCommitIsRepeatedInAPartitionThatALaterOwnerHasNotWrittenTo(t *testin
 
 		p = o.producerOf(nc, "g/id")
 		o.disconnect()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.begin(p, "second", 20)
 		o.abort(p)
 		o.cluster.Advance(time.Hour)
@@ -140,7 +141,7 @@ func TestOwnCommitIsRepeatedIfTheGroupLacksOnlySomeOfItsOffsets(t *testing.T) {
 
 		p = o.producerOf(nc, "g/id")
 		o.disconnect()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.NoError(o, p.Begin(o.ctx()))
 		o.requireSettled(15, "first")
 		committed, err := admin.FetchOffsets(o.ctx(), "g")

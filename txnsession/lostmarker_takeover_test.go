@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 
 	"github.com/ktxn/ktxn/internal/loop/sources"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/markerrepair"
 )
 
@@ -34,7 +35,7 @@ func TestOwnTakeoverDoesNotHideALostCommitWhoseOffsetsTheGroupHas(t *testing.T) 
 			Group: "g", Offsets: map[string][]int32{"in": {0}}, IDs: func(context.Context) ([]string, error) { return []string{"g/id"}, nil },
 		})
 		require.NoError(o, o.producerOf(nc, "g/id").Close(o.ctx()))
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireSettled(10)
 	}, documented)
 }

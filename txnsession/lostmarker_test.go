@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -39,10 +40,10 @@ func TestIdleSessionRepairsLostMarkers(t *testing.T) {
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
 		restore := o.loseMarkersAndStayOffline(p, commit)
-		o.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		restore()
 		require.True(o, o.pending())
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(commit)
 		require.EqualValues(o, 2, o.repairs.Load())
 		if o.user == superuser {
@@ -51,9 +52,9 @@ func TestIdleSessionRepairsLostMarkers(t *testing.T) {
 
 		o.begin(p, "second", 20)
 		o.requireOwnOutcomes(p, commit)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		sent := o.cluster.Requests(int16(kmsg.DescribeTransactions))
-		o.pass(2 * time.Hour)
+		bubble.Pass(2 * time.Hour)
 		require.Equal(o, sent, o.cluster.Requests(int16(kmsg.DescribeTransactions)), "the checks end")
 	})
 }
@@ -127,12 +128,12 @@ func TestTransactionsElsewhereDoNotHideALostMarker(t *testing.T) {
 	eachOutcome(t, func(o *outage, commit bool) {
 		p := o.producer()
 		restore := o.loseMarkersAndStayOffline(p, commit)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, p.ProduceSync(o.ctx(), &kgo.Record{Topic: "out", Partition: 1, Value: []byte("elsewhere")}).FirstErr())
 		o.end(p, !commit)
 		restore()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if commit {
 			o.requireSettled(10, "first")
 		} else {
@@ -151,7 +152,7 @@ func TestFailoverNeedsNoRepair(t *testing.T) {
 		require.NoError(o, p.Begin(o.ctx()))
 		require.NoError(o, o.work(p, "second", 20))
 		o.requireOwnOutcomes(p, firstCommits)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.Zero(o, o.repairs.Load())
 	})
 }
@@ -162,7 +163,7 @@ func TestInterruptedRepairIsFinishedFirst(t *testing.T) {
 		p := o.producer()
 		o.loseMarkers(p, firstCommits)
 		cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
-		o.pass(25 * time.Second)
+		bubble.Pass(25 * time.Second)
 		require.Positive(o, cut.Hits())
 		for _, call := range []func(context.Context) error{p.Begin, p.Initialize} {
 			ctx, cancel := context.WithTimeout(o.ctx(), 12*time.Second)
@@ -205,7 +206,7 @@ func TestSuccessorRepairsTheAbortOfItsTakeover(t *testing.T) {
 		restore := o.takeTopicOffline("out")
 		p := o.producer()
 		restore()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		o.requireFirst(firstAborts)
 		o.begin(p, "second", 20)
 		o.requireOwnOutcomes(p, firstAborts)
@@ -236,7 +237,7 @@ func TestSuccessorDoesNotGuess(t *testing.T) {
 			require.ErrorIs(o, err, txnsession.ErrLostMarker)
 			require.ErrorContains(o, err, `partition 0 of topic "out", and its outcome is unknown`)
 			o.abort(p)
-			o.pass(time.Minute)
+			bubble.Pass(time.Minute)
 			require.True(o, o.pending())
 		}
 		require.Zero(o, o.repairs.Load())
@@ -251,13 +252,13 @@ func TestWriterRepairsWhatACommitterHasLost(t *testing.T) {
 		prepared, err := old.TransactionSession().Prepare(o.ctx())
 		require.NoError(o, err)
 		require.NoError(o, old.Close(o.ctx()))
-		o.pass(30 * time.Second)
+		bubble.Pass(30 * time.Second)
 
 		committer, err := txnsession.NewCommitter(o.process())
 		require.NoError(o, err)
 		restore := o.cluster.TakeGroupOffline("g")
 		require.Equal(o, txnsession.WasCommitted, committer.Commit(o.ctx(), []txnsession.PreparedTxn{prepared})[0].Status)
-		o.pass(time.Second)
+		bubble.Pass(time.Second)
 		restore()
 		o.disconnect()
 

@@ -7,12 +7,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -166,4 +168,32 @@ func TestOffsetsThatGotAResponseCannotArriveLate(t *testing.T) {
 			})
 		}
 	}
+}
+
+// docs/reference/sessions.md advises sending the offsets once, just before Commit.
+func TestOffsetsThatAreSentOnceSurviveADelayedCopy(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		ctx := e.Within(time.Minute)
+		network := faultnet.New(faultnet.WithDialer(testkit.DialerOf(t, e.Cluster.Opts())))
+		defer network.Close()
+		nc, err := e.Cluster.NewClient(kgo.Dialer(network.Dial))
+		require.NoError(t, err)
+		defer nc.Close()
+		session := (&bubble.Env{T: t, Cluster: e.Cluster, Client: nc}).Initialized("biller")
+		defer session.Close(ctx)
+		require.NoError(t, session.Begin(ctx))
+
+		delayed := network.Inject(faultnet.Fault{Key: int16(kmsg.TxnOffsetCommit), Node: faultnet.Any, Action: faultnet.CutLate, Times: 1})
+		for _, offset := range bubble.IfFollowed(isFollowed, []int64{2}, []int64{1, 2}) {
+			offsets := map[string]map[int32]kgo.EpochOffset{"orders": {0: {Epoch: -1, Offset: offset}}}
+			require.NoError(t, session.SendOffsets(ctx, offsets, txnsession.Unfenced("g")))
+		}
+		require.NoError(t, delayed.Deliver(ctx))
+		require.NoError(t, session.Commit(ctx))
+
+		time.Sleep(time.Second) // the bubble's clock
+		committed, err := kadm.NewClient(e.Client.KgoClient()).FetchOffsets(ctx, "g")
+		require.NoError(t, err)
+		require.EqualValues(t, bubble.IfFollowed(isFollowed, 2, 1), committed["orders"][0].At)
+	})
 }

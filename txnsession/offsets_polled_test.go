@@ -3,6 +3,7 @@ package txnsession_test
 import (
 	"context"
 	"fmt"
+	"slices"
 	"testing"
 	"time"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -216,4 +218,80 @@ func TestForwardingToTheInputIsLogged(t *testing.T) {
 			})
 		}
 	}
+}
+
+// Another member commits the order while the first one works on it, and the partition then returns.
+// docs/recipes/consumer-group.md advises calling PolledBy immediately after the poll.
+func TestMembershipThatIsReadLateCommitsAnOrderAgain(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.Write("tea")
+		opts := []kgo.Opt{kgo.DisableAutoCommit(), kgo.Balancers(kgo.RangeBalancer())}
+		slow := ordersMember(e, append(opts, kgo.InstanceID("b"))...)
+		defer slow.Close()
+		polled := txnsession.PolledBy(slow, slow.PollFetches(e.Within(time.Minute)))
+
+		quick := ordersMember(e, append(opts, kgo.InstanceID("a"), kgo.SessionTimeout(10*time.Second))...) // sorts first
+		fetches := quick.PollFetches(e.Within(time.Minute))
+		require.NoError(t, fetches.Err())
+		bill := func(id string, p txnsession.Polled) error {
+			session := e.Initialized(id)
+			e.Begin(session).Produce(t.Context(), &kgo.Record{Topic: "bills", Value: []byte(id)}, nil)
+			return commitStreamTask(t.Context(), session, p)
+		}
+		require.NoError(t, bill("quick", txnsession.PolledBy(quick, fetches)))
+		quick.Close()
+		time.Sleep(30 * time.Second) // the bubble's clock
+
+		if !isFollowed {
+			polled.Group = txnsession.GroupOf(slow)
+		}
+		require.Equal(t, isFollowed, txnsession.IsAbortable(bill("slow", polled)))
+		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"quick"}, []string{"quick", "slow"})...)
+	})
+}
+
+// docs/reference/sessions.md advises calling PolledBy immediately after the poll.
+func TestPolledByAfterForwardingHasTheOffsetsOfTheOutput(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("biller")
+		require.NoError(t, e.Begin(session).ProduceSync(t.Context(), &kgo.Record{Topic: "bills"}).FirstErr())
+		require.NoError(t, session.Commit(t.Context())) // the output is ahead of the input
+		e.Write("tea")
+		consumer := ordersMember(e, kgo.DisableAutoCommit())
+		defer consumer.Close()
+		fetches := consumer.PollFetches(t.Context())
+		var polled txnsession.Polled
+		if isFollowed {
+			polled = txnsession.PolledBy(consumer, fetches)
+		}
+		order := fetches.Records()[0]
+		order.Topic = "bills"
+		require.NoError(t, e.Begin(session).ProduceSync(t.Context(), order).FirstErr())
+		if !isFollowed {
+			polled = txnsession.PolledBy(consumer, fetches)
+		}
+		require.EqualValues(t, bubble.IfFollowed(isFollowed, 1, 3), polled.Offsets["orders"][0].Offset)
+		require.Equal(t, isFollowed, session.SendOffsets(t.Context(), polled.Offsets, polled.Group) == nil)
+	})
+}
+
+// docs/reference/sessions.md advises setting the Topic of a forwarded record.
+func TestForwardedRecordReturnsToItsInputUnlessItsTopicIsSet(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.Write("tea")
+		consumer := ordersMember(e, kgo.DisableAutoCommit())
+		defer consumer.Close()
+		order := consumer.PollFetches(t.Context()).Records()[0]
+		if isFollowed {
+			order.Topic = "bills"
+		}
+		session := e.Initialized("biller")
+		bills, err := producer.For(session, kgo.DefaultProduceTopic("bills"))
+		require.NoError(t, err)
+		require.NoError(t, session.Begin(t.Context()))
+		bills.Produce(t.Context(), order, nil)
+		require.NoError(t, session.Commit(t.Context()))
+		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"tea"}, nil)...)
+		e.RequireCommitted("orders", slices.Repeat([]string{"tea"}, bubble.IfFollowed(isFollowed, 1, 2))...)
+	})
 }

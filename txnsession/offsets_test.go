@@ -7,11 +7,13 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
@@ -241,5 +243,34 @@ func TestSendOffsetsAfterAMemberEpochBump(t *testing.T) {
 			return err != nil
 		}, time.Minute, 50*time.Millisecond, "a member that has left is rejected")
 		require.True(t, txnsession.IsAbortable(err), "%v", err)
+	})
+}
+
+// commitStreamTask is a snippet of docs/kips.md.
+func commitStreamTask(ctx context.Context, session *txnsession.Session, polled txnsession.Polled) error {
+	if err := session.SendOffsets(ctx, polled.Offsets, polled.Group); err != nil {
+		return err
+	}
+	return session.Commit(ctx)
+}
+
+func TestKIPStreamTaskCommitsItsOffsets(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.Write("a")
+		opts := append(e.Cluster.Opts(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit())
+		consumer, err := kgo.NewClient(opts...)
+		require.NoError(t, err)
+		defer consumer.Close()
+		fetches := consumer.PollFetches(e.Within(time.Minute))
+		require.NoError(t, fetches.Err())
+		polled := txnsession.PolledBy(consumer, fetches)
+		session := e.Initialized("task")
+		e.Begin(session)
+
+		require.NoError(t, commitStreamTask(t.Context(), session, polled))
+
+		offsets, err := kadm.NewClient(consumer).FetchOffsets(kadm.RequireStable(e.Within(time.Minute)), "billing")
+		require.NoError(t, err)
+		require.EqualValues(t, 1, offsets["orders"][0].At)
 	})
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -150,7 +151,7 @@ func TestOutcomeIsNotLostWhileTheCoordinatorAbortsTheTransaction(t *testing.T) {
 		require.NotErrorIs(t, err, txnsession.ErrOutcomeLost)
 		fencing.Remove()
 
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		require.True(t, txnsession.IsNotCommitted(k.resume(saved).Commit(k.Ctx())))
 	})
 }

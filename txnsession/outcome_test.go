@@ -10,8 +10,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // The commit was applied, its response was lost, another owner took over, and the commit is
@@ -279,4 +281,28 @@ func TestSearchForTheMarkerIsInterrupted(t *testing.T) {
 		slow.Remove()
 		require.NoError(t, s.Commit(k.Ctx()))
 	})
+}
+
+func verdictOf(e *bubble.Env, session *txnsession.Session) txnsession.Verdict {
+	outcome, err := session.Outcome(e.T.Context())
+	require.NoError(e.T, err)
+	return outcome.Verdict
+}
+
+// docs/errors.md advises redoing the work if the verdict is Aborted.
+func TestOutcomeOfAFencedSessionSaysWhetherToRedoTheWork(t *testing.T) {
+	for fault, want := range map[txntest.Action]txnsession.Verdict{txntest.CutAfter: txnsession.Committed, txntest.CutBefore: txnsession.Aborted} {
+		bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+			session := openSession(e)
+			require.True(t, txnsession.IsOutcomeUnknown(situation{endTxnFault: fault}.call(e, session, commitCall)))
+			takeOver(e, session)
+
+			verdict := verdictOf(e, session)
+			require.Equal(t, want, verdict)
+			if verdict == txnsession.Aborted {
+				e.Write("tea")
+			}
+			e.RequireCommitted("orders", "tea")
+		})
+	}
 }

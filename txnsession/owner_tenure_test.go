@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/kafka/wire"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -284,7 +285,7 @@ func TestTimeoutOfARepairIsNoFence(t *testing.T) {
 		p := o.producer()
 		o.loseMarkers(p, firstAborts)
 		cut := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
-		o.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		require.Positive(o, cut.Hits())
 		cut.Remove()
 		err := p.Begin(o.ctx())

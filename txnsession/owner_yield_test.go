@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -131,7 +132,7 @@ func TestUnexplainedAbortIsAFenceOnceTheSuccessorRetries(t *testing.T) {
 				elsewhere := start(dialing(t, k.Seeds, k.Dial), k.cluster)
 				began := time.Now()
 				recovered := running(k.Ctx(), func(ctx context.Context) error { return recoverBy(s, ctx) })
-				pass(yieldTime / 2)
+				bubble.Pass(yieldTime / 2)
 				owner, _ := elsewhere.open("id", "owner's")
 				err := <-recovered
 				require.True(t, txnsession.IsFenced(err), "%v", err)
@@ -164,7 +165,7 @@ func TestUnexplainedAbortStaysUnknowableWithoutARetry(t *testing.T) {
 func TestUnexplainedAbortDoesNotBecomeATimeoutDuringTheWait(t *testing.T) {
 	withUnexplainedAbort(t, func(t *testing.T, k *kit, s *txnsession.Session) {
 		timeout := time.Duration(k.describe("id").TimeoutMillis) * time.Millisecond
-		pass(timeout - yieldTime/2)
+		bubble.Pass(timeout - yieldTime/2)
 		require.Error(t, s.Abort(k.Within(yieldTime*3/4)))
 		require.ErrorContains(t, s.Abort(k.Ctx()), "cannot tell")
 	})
@@ -174,7 +175,7 @@ func TestClosingTheClientEndsTheWaitAfterAnUnexplainedAbort(t *testing.T) {
 	withUnexplainedAbort(t, func(t *testing.T, k *kit, s *txnsession.Session) {
 		began := time.Now()
 		aborted := running(k.Ctx(), s.Abort)
-		pass(yieldTime / 4)
+		bubble.Pass(yieldTime / 4)
 		k.nc.Close()
 		require.Error(t, <-aborted)
 		require.Less(t, time.Since(began), yieldTime/2)
@@ -194,7 +195,7 @@ func TestOutcomeDoesNotWaitForASuccessor(t *testing.T) {
 func TestBeginDoesNotYieldAfterATimeout(t *testing.T) {
 	eachRecovery(t, func(t *testing.T, k *kit, findAndRecover func(*rawWriter)) {
 		s, w := k.open("id", "aborted", txnsession.TransactionTimeout(time.Second))
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.timeOut(s)
 		findAndRecover(w)
 		require.Zero(t, k.timeBegin(s))
@@ -207,7 +208,7 @@ func TestBeginDoesNotYieldAfterAHeartbeatTimeout(t *testing.T) {
 		lost := k.inject(kmsg.EndTxn, faultnet.CutBefore, forever, 0)
 		silent := k.Net.Inject(faultnet.Fault{Key: faultnet.Any, Node: faultnet.Any, Action: faultnet.CutBefore, Times: forever})
 		committed := running(k.Ctx(), s.Commit)
-		pass(3 * sessionTimeout)
+		bubble.Pass(3 * sessionTimeout)
 		silent.Remove()
 		lost.Remove()
 		require.True(t, txnsession.IsAbortable(<-committed))
@@ -290,7 +291,7 @@ func TestYieldCountsFromTheFinding(t *testing.T) {
 		s, w := k.open("id", "aborted")
 		k.startTakeover("id")
 		require.Error(t, w.write(0, "rejected"))
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		require.NoError(t, s.Abort(k.Ctx()))
 
 		ctx, cancel := context.WithTimeout(k.Ctx(), 500*time.Millisecond)
@@ -359,7 +360,7 @@ func TestBusyPoolLetsItsSuccessorTakeOver(t *testing.T) {
 				assert.True(t, txnsession.IsFenced(err), "%v", err)
 			})
 		}
-		pass(50 * time.Millisecond)
+		bubble.Pass(50 * time.Millisecond)
 		k.nc = k.client(kgo.ConcurrentTransactionsBackoff(100 * time.Millisecond))
 		successor := k.newPool(sessions)
 		require.NoError(t, successor.Initialize(ctx))

@@ -3,17 +3,24 @@ package txnsession_test
 import (
 	"context"
 	"errors"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	testoutage "github.com/ktxn/ktxn/internal/testkit/outage"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // producing returns a function for Pool.Do that writes one record to partition 0.
@@ -125,5 +132,86 @@ func TestPoolDoRejectsMisuse(t *testing.T) {
 		p := k.newPool(1)
 		require.ErrorIs(t, p.Do(k.Ctx(), k.producing("a")), txnsession.ErrState)
 		require.ErrorContains(t, p.Do(k.Ctx(), nil), "nil")
+	})
+}
+
+// startPool and placeOrder are snippets of docs/transactions.md.
+func startPool(ctx context.Context, nc *netclient.Client, instance string) (*txnsession.Pool, error) {
+	pool, err := txnsession.NewPool(nc, "shop-"+instance, 8) // shop-a-0 to shop-a-7
+	if err != nil {
+		return nil, err
+	}
+	if err := pool.Initialize(ctx); err != nil {
+		return nil, errors.Join(err, pool.Close(ctx))
+	}
+	return pool, nil
+}
+
+func placeOrder(ctx context.Context, pool *txnsession.Pool, order, payment *kgo.Record) error {
+	return pool.Do(ctx, func(ctx context.Context, session *txnsession.Session) error {
+		p, err := producer.For(session)
+		if err != nil {
+			return err
+		}
+		p.Produce(ctx, order, nil)
+		p.Produce(ctx, payment, nil)
+		return nil
+	}) // after IsOutcomeUnknown, do not place the order again
+}
+
+func TestPoolServesMoreRequestsThanItHasSessions(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		ctx := e.Within(time.Minute)
+		pool, err := startPool(ctx, e.Client, "a")
+		require.NoError(t, err)
+		defer pool.Close(ctx)
+		orders := strings.Fields("a b c d e f g h i j k l")
+		var requests sync.WaitGroup
+		for _, o := range orders {
+			requests.Go(func() {
+				assert.NoError(t, placeOrder(ctx, pool, &kgo.Record{Topic: "orders", Value: []byte(o)}, &kgo.Record{Topic: "payments", Value: []byte(o)}))
+			})
+		}
+		requests.Wait()
+		e.RequireCommitted("orders", orders...)
+		e.RequireCommitted("payments", orders...)
+	})
+}
+
+// docs/transactions.md advises against repeating a request after IsOutcomeUnknown.
+func TestRequestIsNotRepeatedAfterAnUnknownOutcome(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		pool, err := startPool(t.Context(), e.Client, "a")
+		require.NoError(t, err)
+		defer pool.Close(t.Context())
+		place := func() error {
+			return placeOrder(e.Within(time.Second), pool, bubble.Order("tea"), &kgo.Record{Topic: "payments"})
+		}
+		lost := e.Cut(kmsg.EndTxn, txntest.CutAfter)
+		require.True(t, txnsession.IsOutcomeUnknown(place()))
+		lost.Remove()
+		if !isFollowed {
+			require.NoError(t, place())
+		}
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", "tea tea")) //nolint:dupword // the duplicate is the harm
+	})
+}
+
+// docs/transactions.md advises retrying a request after any error except IsOutcomeUnknown.
+func TestPlaceOrderReportsWhatABrokerOutageDidToIt(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		ctx := e.Within(2 * testoutage.PastTimeouts)
+		pool, err := startPool(ctx, e.Client, "a")
+		require.NoError(t, err)
+		defer pool.Close(ctx)
+		place := func() error {
+			return placeOrder(ctx, pool, &kgo.Record{Topic: "orders", Value: []byte("tea")}, &kgo.Record{Topic: "payments", Value: []byte("250")})
+		}
+		testoutage.Brokers(t, e.Cluster, kmsg.EndTxn, testoutage.PastTimeouts)
+		err = place()
+		require.True(t, txnsession.IsNotCommitted(err), "%v", err)
+		require.NoError(t, place())
+		e.RequireCommitted("orders", "tea")
+		e.RequireCommitted("payments", "250")
 	})
 }

@@ -10,8 +10,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -220,4 +222,27 @@ func TestPoolDoesNotRenewAnIDThatItCannotDescribe(t *testing.T) {
 		require.Equal(t, 1, denied.Hits())
 		require.Equal(t, 1, k.Requests(kmsg.InitProducerID))
 	})
+}
+
+// docs/transactions.md advises a pool for a service that runs for weeks.
+func TestOnlyAPoolOutlivesTheExpiryOfItsIDs(t *testing.T) {
+	expiry := txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"transactional.id.expiration.ms": "30000"}))
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		session, orders, err := setUp(t.Context(), e.Client)
+		require.NoError(t, err)
+		defer session.Close(t.Context())
+		defer orders.Close(t.Context())
+		pool, err := txnsession.NewPool(e.Client, "shop", 1)
+		require.NoError(t, err)
+		defer pool.Close(t.Context())
+		require.NoError(t, pool.Initialize(t.Context()))
+
+		time.Sleep(45 * time.Second) // the bubble's clock
+		err = writeAll(t.Context(), session, orders, []*kgo.Record{kgo.StringRecord("plain")})
+		require.True(t, txnsession.IsNotCommitted(err), "%v", err)
+		err = session.Abort(t.Context()) // on real Kafka, the write's error is already fatal
+		require.True(t, txnsession.IsFatal(err), "%v", err)
+		require.NoError(t, placeOrder(t.Context(), pool, bubble.Order("pooled"), &kgo.Record{Topic: "payments"}))
+		e.RequireOrders("pooled")
+	}, expiry)
 }

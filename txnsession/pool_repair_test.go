@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -29,7 +30,7 @@ func (o *outage) poolInRepair(action txntest.Action) (*txnsession.Pool, *txntest
 		defer func() { restore = o.takeTopicOffline("out") }()
 		return p.ProduceSync(ctx, &kgo.Record{Topic: "out", Value: []byte("first")}).FirstErr()
 	}))
-	o.pass(time.Second)
+	bubble.Pass(time.Second)
 	restore()
 	return pool, o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: action, Times: -1})
 }
@@ -38,7 +39,7 @@ func (o *outage) poolInRepair(action txntest.Action) (*txnsession.Pool, *txntest
 // session busy, and leaves the repair to the next.
 func (o *outage) awaitRepair(cut *txntest.Injection) {
 	o.Helper()
-	for ctx := o.ctx(); cut.Hits() == 0; o.pass(time.Second) {
+	for ctx := o.ctx(); cut.Hits() == 0; bubble.Pass(time.Second) {
 		require.NoError(o, ctx.Err(), "no repair has begun")
 	}
 }
@@ -50,7 +51,7 @@ func TestIdlePoolDoesNotTakeItsOwnRepairForASuccessor(t *testing.T) {
 	inOutage(t, outageSetup{user: documented, txnVersion: 2}, func(o *outage) {
 		pool, cut := o.poolInRepair(txntest.CutAfter)
 		o.awaitRepair(cut)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		cut.Remove()
 
 		require.NoError(o, pool.Do(o.ctx(), doNothing))
@@ -69,7 +70,7 @@ func TestPoolDoesNotTakeTheRepairOfAClosedSessionForASuccessor(t *testing.T) {
 				o.awaitRepair(cut)
 				_ = s.Close(o.ctx()) // it is closed whatever the error
 				pool.Release(s)
-				o.pass(10 * time.Second)
+				bubble.Pass(10 * time.Second)
 				cut.Remove()
 
 				require.NoError(o, pool.Do(o.ctx(), doNothing))

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -327,5 +328,33 @@ func TestFullPoolIsLoggedEachMinute(t *testing.T) {
 		require.Equal(t, []int{0, 1, 2}, []int{<-served, <-served, <-served}, "the callers keep their places")
 		time.Sleep(5 * time.Minute) // the bubble's clock
 		require.Len(t, log.Lines(""), 2)
+	})
+}
+
+// docs/transactions.md advises waiting for goroutines before the function returns.
+func TestGoroutineThatOutlivesDoJoinsTheNextRequest(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		pool, err := txnsession.NewPool(e.Client, "shop", 1)
+		require.NoError(t, err)
+		defer pool.Close(t.Context())
+		require.NoError(t, pool.Initialize(t.Context()))
+		produced := make(chan struct{})
+		require.NoError(t, pool.Do(t.Context(), func(ctx context.Context, s *txnsession.Session) error {
+			p, err := producer.For(s)
+			go func() {
+				defer close(produced)
+				time.Sleep(time.Second) // the bubble's clock
+				p.Produce(ctx, bubble.Order("tea"), nil)
+			}()
+			if isFollowed {
+				<-produced
+			}
+			return err
+		}))
+		require.ErrorIs(t, pool.Do(t.Context(), func(context.Context, *txnsession.Session) error {
+			<-produced
+			return bubble.ErrDown
+		}), bubble.ErrDown)
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", ""))
 	})
 }

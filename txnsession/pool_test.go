@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -261,5 +262,32 @@ func TestPoolEndsWithItsNetclient(t *testing.T) {
 		p.Release(s)
 		require.ErrorIs(t, <-waiting, kgo.ErrClientClosed)
 		require.Less(t, time.Since(began), 5*time.Second)
+	})
+}
+
+// docs/transactions.md advises waiting for the request handlers before closing a pool.
+func TestPoolIsClosedAfterItsRequests(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		pool, err := startPool(t.Context(), e.Client, "a")
+		require.NoError(t, err)
+		written, returned := make(chan struct{}), make(chan struct{})
+		var requestErr error
+		go func() {
+			defer close(returned)
+			requestErr = pool.Do(t.Context(), func(ctx context.Context, s *txnsession.Session) error {
+				p, err := producer.For(s)
+				if err == nil {
+					err = p.ProduceSync(ctx, bubble.Order("tea")).FirstErr()
+				}
+				close(written)
+				time.Sleep(time.Second) // the bubble's clock
+				return err
+			})
+		}()
+		<-bubble.IfFollowed(isFollowed, returned, written)
+		require.NoError(t, pool.Close(t.Context()))
+		<-returned
+		require.Equal(t, isFollowed, requestErr == nil, "%v", requestErr)
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", ""))
 	})
 }

@@ -1,6 +1,7 @@
 package txnsession_test
 
 import (
+	"context"
 	"database/sql"
 	"database/sql/driver"
 	"encoding/json"
@@ -9,6 +10,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -182,5 +185,57 @@ func TestCommitPointsAtATrailingNewline(t *testing.T) {
 		}
 		require.NoError(t, k.resume(stored).Commit(k.Ctx()))
 		require.Equal(t, []string{"a"}, k.committed())
+	})
+}
+
+// phaseOne and phaseTwo make the calls that docs/kips.md describes for KIP-1310's example 4.5.
+func phaseOne(ctx context.Context, session *txnsession.Session) (saved string, err error) {
+	prepared, err := session.Prepare(ctx)
+	if err != nil {
+		return "", err
+	}
+	return prepared.String(), nil // store this with the decision to commit
+}
+
+func phaseTwo(ctx context.Context, nc *netclient.Client, saved string) error {
+	prepared, err := txnsession.ParsePreparedTxn(saved)
+	if err != nil {
+		return err
+	}
+	session, err := txnsession.ResumePrepared(nc, prepared)
+	if err != nil {
+		return err
+	}
+	defer session.Close(ctx)
+	return session.Commit(ctx)
+}
+
+func TestKIPSecondPhaseNeedsOnlyTheSavedText(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		writer := e.Initialized("writer")
+		e.Begin(writer, "a")
+		saved, err := phaseOne(t.Context(), writer)
+		require.NoError(t, err)
+		require.NoError(t, writer.Close(t.Context()))
+		e.RequireOpen("writer")
+
+		require.NoError(t, phaseTwo(t.Context(), e.Client, saved))
+		e.RequireCommitted("orders", "a")
+	})
+}
+
+// docs/two-phase-commit.md advises skipping empty batches.
+func TestOnlyTransactionsWithRecordsHaveAUniqueText(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("writer")
+		prepareAndCommit := func() string {
+			e.Begin(session, bubble.IfFollowed(isFollowed, []string{"tea"}, nil)...)
+			saved, err := session.Prepare(t.Context())
+			require.NoError(t, err)
+			require.NoError(t, session.Commit(t.Context()))
+			return saved.String()
+		}
+		first := prepareAndCommit()
+		require.Equal(t, isFollowed, first != prepareAndCommit())
 	})
 }

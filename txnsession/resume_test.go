@@ -1,6 +1,7 @@
 package txnsession_test
 
 import (
+	"context"
 	"errors"
 	"sync"
 	"testing"
@@ -8,12 +9,16 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // Before TV2 all transactions have the same epoch. A commit of an earlier transaction
@@ -222,5 +227,99 @@ func TestUnknownOutcomeSaysWhyTheMarkerIsUnreadable(t *testing.T) {
 		require.Positive(t, denied.Hits())
 		require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
 		require.ErrorContains(t, err, "TOPIC_AUTHORIZATION_FAILED")
+	})
+}
+
+// resume is a snippet of docs/two-phase-commit.md.
+func resume(ctx context.Context, nc *netclient.Client, stored txnsession.PreparedTxn) error {
+	session, err := txnsession.ResumePrepared(nc, stored)
+	if err != nil {
+		return err
+	}
+	defer session.Close(ctx) // sends nothing
+	return session.Commit(ctx)
+}
+
+// resumeFromEpoch is a snippet of docs/reference/prepared-transactions.md.
+func resumeFromEpoch(ctx context.Context, nc *netclient.Client, id string, producerID int64, epoch int16) error {
+	session, err := txnsession.Resume(nc, id, producerID, epoch)
+	if err != nil {
+		return err
+	}
+	defer session.Close(ctx)
+	return session.Commit(ctx)
+}
+
+func TestResumedCommitReportsEachOutcome(t *testing.T) {
+	for name, end := range map[string]func(context.Context, *netclient.Client, txnsession.PreparedTxn) error{
+		"ResumePrepared": resume,
+		"Resume": func(ctx context.Context, nc *netclient.Client, p txnsession.PreparedTxn) error {
+			return resumeFromEpoch(ctx, nc, p.TransactionalID, p.ProducerID, p.ProducerEpoch)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				prepare := func(id string) txnsession.PreparedTxn {
+					txn, err := prepareRecords(t.Context(), e.Client, id, []*kgo.Record{{Topic: "orders", Value: []byte(id)}})
+					require.NoError(t, err)
+					return txn
+				}
+				timely := prepare("timely")
+				late := prepare("late")
+
+				outage := e.Cut(kmsg.EndTxn, txntest.CutBefore)
+				err := end(e.Within(30*time.Second), e.Client, timely)
+				require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+				outage.Remove()
+				e.RequireCommitted("orders")
+				for range 2 {
+					require.NoError(t, end(e.Within(30*time.Second), e.Client, timely))
+				}
+
+				e.Cluster.Advance(11 * time.Minute)
+				err = end(e.Within(30*time.Second), e.Client, late)
+				require.True(t, txnsession.IsNotCommitted(err), "%v", err)
+				e.RequireCommitted("orders", "timely")
+			})
+		})
+	}
+}
+
+// The first recovery commits and initializes, and dies before its next checkpoint.
+// docs/reference/prepared-transactions.md advises saving the whole PreparedTxn.
+func TestSecondRecoveryFromACheckpointNeedsTheWholePreparedTxn(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		saved := crashAfterPrepare(e, "tea")
+		commitCheckpoint := func() error {
+			if isFollowed {
+				return resume(e.Within(time.Minute), e.Client, saved)
+			}
+			return resumeFromEpoch(e.Within(time.Minute), e.Client, saved.TransactionalID, saved.ProducerID, saved.ProducerEpoch)
+		}
+		require.NoError(t, commitCheckpoint())
+		e.Initialized(saved.TransactionalID)
+		require.ErrorIs(t, commitCheckpoint(), bubble.IfFollowed(isFollowed, nil, txnsession.ErrOutcomeLost))
+		e.RequireOrders("tea")
+	})
+}
+
+// docs/reference/prepared-transactions.md advises stopping an older client first.
+func TestResumeCommitsTheLaterTransactionOfAnOlderClientThatStillRuns(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		ctx := e.Within(time.Minute)
+		older, err := kgo.NewClient(append(e.Cluster.Opts(), kgo.TransactionalID("flink"), kgo.MaxVersions(kversion.V3_9_0()))...)
+		require.NoError(t, err)
+		defer older.Close()
+		require.NoError(t, older.BeginTransaction())
+		require.NoError(t, older.ProduceSync(ctx, bubble.Order("saved")).FirstErr())
+		producerID, epoch, err := older.ProducerID(ctx)
+		require.NoError(t, err)
+		if !isFollowed {
+			require.NoError(t, older.EndTransaction(ctx, kgo.TryCommit))
+			require.NoError(t, older.BeginTransaction())
+			require.NoError(t, older.ProduceSync(ctx, bubble.Order("unfinished")).FirstErr())
+		}
+		require.NoError(t, resumeFromEpoch(ctx, e.Client, "flink", producerID, epoch))
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "saved", "saved unfinished"))
 	})
 }

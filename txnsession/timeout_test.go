@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/producer"
@@ -211,5 +213,44 @@ func TestClientCappedAt28ContinuesAfterATimeoutUnderTV2(t *testing.T) {
 		default:
 			require.NoError(t, err)
 		}
+	})
+}
+
+// TestTransactionTimesOut is a snippet of docs/testing-your-code.md.
+func TestTransactionTimesOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.SeedTopics(1, "orders"))
+		nc, err := cluster.NewClient()
+		require.NoError(t, err)
+		defer nc.Close()
+		session, orders, err := setUp(t.Context(), nc)
+		require.NoError(t, err)
+		defer session.Close(t.Context())
+		defer orders.Close(t.Context())
+		require.NoError(t, session.Begin(t.Context()))
+		require.NoError(t, orders.ProduceSync(t.Context(), kgo.StringRecord("late")).FirstErr())
+		<-time.After(2 * time.Minute) // takes no real time
+		require.True(t, txnsession.IsNotCommitted(session.Commit(t.Context())))
+	})
+}
+
+// docs/transactions.md advises a timeout above the slowest transaction.
+func TestTimeoutAboveTheSlowestTransactionLetsItCommit(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("orders-0", bubble.IfFollowed(isFollowed, []txnsession.Opt{txnsession.TransactionTimeout(3 * time.Minute)}, nil)...)
+		e.Begin(session, "tea")
+		e.Cluster.Advance(2 * time.Minute)
+		require.Equal(t, !isFollowed, txnsession.IsNotCommitted(session.Commit(t.Context())))
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", ""))
+	})
+}
+
+// docs/two-phase-commit.md advises a timeout above the longest recovery.
+func TestTimeoutAboveTheRecoveryTimeKeepsASavedTransaction(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		saved := crashAfterPrepare(e, "tea", bubble.IfFollowed(isFollowed, []txnsession.Opt{txnsession.TransactionTimeout(10 * time.Minute)}, nil)...)
+		e.Cluster.Advance(5 * time.Minute)
+		require.Equal(t, !isFollowed, txnsession.IsNotCommitted(resume(t.Context(), e.Client, saved)))
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", ""))
 	})
 }

@@ -1,16 +1,23 @@
 package txnsession_test
 
 import (
+	"context"
+	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 func TestCommitIsVisibleAndAbortIsNot(t *testing.T) {
@@ -223,4 +230,127 @@ func TestClosedNetclient(t *testing.T) {
 		require.True(t, txnsession.IsFatal(err) && txnsession.IsNotCommitted(err), "%v", err)
 		require.NoError(t, s.Close(k.Ctx()))
 	})
+}
+
+// connect is a snippet of docs/transactions.md.
+func connect(brokers []string) (*netclient.Client, error) {
+	nc, err := netclient.New(
+		kgo.SeedBrokers(brokers...),
+		kgo.ClientID("orders"),
+		// TLS, SASL, logger, hooks, timeouts: kgo's options
+	)
+	return nc, err
+}
+
+// setUp is a snippet of docs/transactions.md.
+func setUp(ctx context.Context, nc *netclient.Client) (*txnsession.Session, *producer.Producer, error) {
+	session, err := txnsession.New(nc, "orders-0")
+	if err != nil {
+		return nil, nil, err
+	}
+	orders, err := producer.New(session, kgo.DefaultProduceTopic("orders"))
+	if err != nil {
+		return nil, nil, err
+	}
+	return session, orders, session.Initialize(ctx)
+}
+
+// writeAll is a snippet of docs/transactions.md.
+func writeAll(ctx context.Context, session *txnsession.Session, orders *producer.Producer, records []*kgo.Record) error {
+	if err := session.Begin(ctx); err != nil {
+		return err
+	}
+	for _, r := range records {
+		orders.Produce(ctx, r, nil) // Commit reports records that could not be written
+	}
+	return session.Commit(ctx)
+}
+
+func TestConnectAndWrite(t *testing.T) {
+	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, "orders"))
+	nc, err := connect(cluster.ListenAddrs())
+	require.NoError(t, err)
+	defer nc.Close()
+	session, orders, err := setUp(t.Context(), nc)
+	require.NoError(t, err)
+	defer session.Close(t.Context())
+	defer orders.Close(t.Context())
+	require.NoError(t, writeAll(t.Context(), session, orders, []*kgo.Record{kgo.StringRecord("tea"), kgo.StringRecord("cake")}))
+
+	err = writeAll(t.Context(), session, orders, []*kgo.Record{kgo.StringRecord("milk"), {Value: make([]byte, 2<<20)}})
+	require.ErrorIs(t, err, kerr.MessageTooLarge, "Commit reports a failed record")
+	require.NoError(t, session.Abort(t.Context()))
+	(&bubble.Env{T: t, Cluster: cluster, Client: nc}).RequireCommitted("orders", "tea", "cake")
+}
+
+// docs/transactions.md advises producing only between Begin and Commit.
+func TestRecordOutsideBeginAndCommitIsDroppedWithoutAnError(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		session, orders, err := setUp(t.Context(), e.Client)
+		require.NoError(t, err)
+		defer session.Close(t.Context())
+		defer orders.Close(t.Context())
+		orders.Produce(t.Context(), kgo.StringRecord("early"), nil)
+		require.NoError(t, writeAll(t.Context(), session, orders, []*kgo.Record{kgo.StringRecord("tea")}))
+		orders.Produce(t.Context(), kgo.StringRecord("late"), nil)
+		require.NoError(t, writeAll(t.Context(), session, orders, []*kgo.Record{kgo.StringRecord("cake")}))
+		e.RequireOrders("tea cake")
+	})
+}
+
+// For 10 s, each broker responds like one that has just started with ZooKeeper.
+// docs/reference/kafka-bugs.md advises more retries for an unknown topic.
+func TestUnknownTopicRetriesLetAProducerOutlastARestart(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		network := faultnet.New(faultnet.WithDialer(testkit.DialerOf(t, e.Cluster.Opts())))
+		defer network.Close()
+		nc, err := e.Cluster.NewClient(kgo.Dialer(network.Dial))
+		require.NoError(t, err)
+		defer nc.Close()
+		session := (&bubble.Env{T: t, Cluster: e.Cluster, Client: nc}).Initialized("orders-0")
+		defer session.Close(t.Context())
+		p, err := producer.New(session, bubble.IfFollowed(isFollowed, []kgo.ProducerOpt{kgo.UnknownTopicRetries(30)}, nil)...)
+		require.NoError(t, err)
+		defer p.Close(t.Context())
+		starting := network.Inject(faultnet.Fault{
+			Key: int16(kmsg.Metadata), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Rewrite,
+			Edit: func(_ kmsg.Request, resp kmsg.Response) {
+				metadata := resp.(*kmsg.MetadataResponse)
+				for i, topic := range metadata.Topics {
+					metadata.Topics[i] = kmsg.MetadataResponseTopic{Topic: topic.Topic, ErrorCode: kerr.UnknownTopicOrPartition.Code}
+				}
+			},
+		})
+		started := time.AfterFunc(10*time.Second, starting.Remove)
+		defer started.Stop()
+
+		err = writeAll(t.Context(), session, p, []*kgo.Record{bubble.Order("tea")})
+		require.ErrorIs(t, err, bubble.IfFollowed[error](isFollowed, nil, kerr.UnknownTopicOrPartition))
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", ""))
+	})
+}
+
+// docs/transactions.md advises consuming with read_committed.
+func TestOnlyReadCommittedHidesAbortedAndPreparedRecords(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("orders-0")
+		e.Begin(session, "aborted")
+		require.NoError(t, session.Abort(t.Context()))
+		e.Write("committed")
+		crashAfterPrepare(e, "prepared")
+		level := bubble.IfFollowed(isFollowed, kgo.ReadCommitted(), kgo.ReadUncommitted())
+		consumer, err := kgo.NewClient(append(e.Cluster.Opts(), kgo.ConsumeTopics("orders"), kgo.FetchIsolationLevel(level))...)
+		require.NoError(t, err)
+		defer consumer.Close()
+		require.Equal(t, bubble.IfFollowed(isFollowed, "committed", "aborted committed prepared"), polledValues(e, consumer))
+	})
+}
+
+// polledValues returns the values that consumer gets within 10 s, separated by spaces.
+func polledValues(e *bubble.Env, consumer *kgo.Client) string {
+	var values []string
+	for ctx := e.Within(10 * time.Second); ctx.Err() == nil; {
+		consumer.PollFetches(ctx).EachRecord(func(r *kgo.Record) { values = append(values, string(r.Value)) })
+	}
+	return strings.Join(values, " ")
 }

@@ -2,6 +2,7 @@ package txnsession_test
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"testing"
 
@@ -9,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txnsession"
@@ -188,4 +190,48 @@ func TestCompleteFindsTheStoredTransaction(t *testing.T) {
 			require.Equal(t, txnsession.StateReady, s.State())
 		}
 	})
+}
+
+// recoverKeeping is a snippet of docs/reference/prepared-transactions.md.
+func recoverKeeping(ctx context.Context, session *txnsession.Session, stored txnsession.PreparedTxn) error {
+	if err := session.InitializeKeepPrepared(ctx); err != nil {
+		return err // after ErrTwoPhaseCommitUnsupported, use recoverBoth
+	}
+	if session.State() == txnsession.StatePrepared {
+		if _, err := session.Complete(ctx, stored); err != nil { // commits if stored identifies it, else aborts
+			return err
+		}
+	}
+	verdict, err := session.Complete(ctx, stored) // nothing is open, so this is the verdict on stored
+	if err == nil && verdict != txnsession.Committed && verdict != txnsession.Nothing {
+		return fmt.Errorf("the saved transaction is %s: check its output, and produce what is missing", verdict)
+	}
+	return err
+}
+
+func TestKeepPreparedCommitsOnlyTheStoredTransaction(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		twoPhase := txnsession.TwoPhaseCommit()
+		crashAfterPrepare(e, "undecided", twoPhase)
+		stored := crashAfterPrepare(e, "decided", twoPhase)
+		require.NoError(t, recoverKeeping(t.Context(), e.NewSession("undecided", twoPhase), txnsession.PreparedTxn{}))
+		require.NoError(t, recoverKeeping(t.Context(), e.NewSession("decided", twoPhase), stored))
+		e.RequireCommitted("orders", "decided")
+	}, txntest.KIP939())
+}
+
+func TestKeepPreparedReportsALostTransaction(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		twoPhase := txnsession.TwoPhaseCommit()
+		lost := crashAfterPrepare(e, "lost", twoPhase)
+		e.Initialized("lost", twoPhase)
+		require.ErrorContains(t, recoverKeeping(t.Context(), e.NewSession("lost", twoPhase), lost), "the saved transaction is aborted")
+
+		// The stored transaction is committed, and the writer has died in the next one.
+		stored := crashAfterPrepare(e, "continued", twoPhase)
+		require.NoError(t, resume(t.Context(), e.Client, stored))
+		crashAfterPrepare(e, "continued", twoPhase)
+		require.NoError(t, recoverKeeping(t.Context(), e.NewSession("continued", twoPhase), stored))
+		e.RequireCommitted("orders", "continued")
+	}, txntest.KIP939())
 }

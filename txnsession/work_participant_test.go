@@ -7,9 +7,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -160,5 +163,31 @@ func TestFlushContextIsCanceledAfterCommit(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, s.Commit(context.Background()))
 		require.ErrorIs(t, ctxErr(), context.Canceled)
+	})
+}
+
+// audit and enlist are a snippet of docs/reference/sessions.md.
+type audit struct{ out *producer.Producer }
+
+func (a *audit) Flush(ctx context.Context) error {
+	a.out.Produce(ctx, kgo.StringRecord("one more, in the same transaction"), nil)
+	return nil
+}
+func (a *audit) Discard(context.Context) error { return nil }
+func (a *audit) Settle(txnsession.Verdict)     {}
+
+func enlist(session *txnsession.Session, a *audit) error {
+	_, err := session.Enlist(a, txnsession.PhaseWork) // after each Begin
+	return err
+}
+
+func TestParticipantWritesInTheSameTransaction(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		session := e.Initialized("orders-0")
+		require.NoError(t, enlist(session, &audit{e.Begin(session, "aborted")}))
+		require.NoError(t, session.Abort(t.Context()))
+		require.NoError(t, enlist(session, &audit{e.Begin(session, "tea")}))
+		require.NoError(t, session.Commit(t.Context()))
+		e.RequireCommitted("orders", "tea", "one more, in the same transaction")
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -30,14 +31,14 @@ var (
 	allThreeACLs = []optionalACL{readOutput, readOffsets, alterCluster}
 )
 
-// adviceCase is a cluster whose user has the required ACLs and some of the optional ones.
-type adviceCase struct {
+// aclCase is a cluster whose user has the required ACLs and some of the optional ones.
+type aclCase struct {
 	acls       []optionalACL
 	txnVersion int16
 	isSafe     bool // the first transaction keeps its outcome
 }
 
-func eachAdviceCase(t *testing.T, cases map[string]adviceCase, test func(o *outage, isSafe bool)) {
+func eachACLCase(t *testing.T, cases map[string]aclCase, test func(o *outage, isSafe bool)) {
 	t.Helper()
 	for name, c := range cases {
 		t.Run(name, func(t *testing.T) {
@@ -65,7 +66,7 @@ func (o *outage) grant(acl optionalACL) {
 }
 
 func TestReadAndAlterKeepACommitThroughACrashDuringItsRepair(t *testing.T) {
-	eachAdviceCase(t, map[string]adviceCase{
+	eachACLCase(t, map[string]aclCase{
 		"all three":  {allThreeACLs, 2, true},
 		"only READ":  {[]optionalACL{readOutput, readOffsets}, 2, false},
 		"only ALTER": {[]optionalACL{alterCluster}, 2, false},
@@ -73,19 +74,19 @@ func TestReadAndAlterKeepACommitThroughACrashDuringItsRepair(t *testing.T) {
 		p := o.producer()
 		o.loseMarkers(p, firstCommits)
 		emptyCommit := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
-		o.pass(25 * time.Second)
+		bubble.Pass(25 * time.Second)
 		kill(p)
 		emptyCommit.Remove()
 		require.Equal(o, isSafe, emptyCommit.Hits() == 0, "only a repair by an empty transaction sends EndTxn")
 
 		o.producer()
-		o.pass(time.Second)
+		bubble.Pass(time.Second)
 		o.requireFirst(isSafe)
 	})
 }
 
 func TestReadOnConsumerOffsetsKeepsAbortedOffsetsFromASuccessorsCommit(t *testing.T) {
-	eachAdviceCase(t, map[string]adviceCase{
+	eachACLCase(t, map[string]aclCase{
 		"with READ":    {[]optionalACL{readOffsets}, 2, true},
 		"without READ": {nil, 2, false},
 	}, func(o *outage, isSafe bool) {
@@ -109,7 +110,7 @@ func TestReadOnConsumerOffsetsKeepsAbortedOffsetsFromASuccessorsCommit(t *testin
 }
 
 func TestTV2AndReadKeepASuccessorFromCommittingAnEarlierAbort(t *testing.T) {
-	eachAdviceCase(t, map[string]adviceCase{
+	eachACLCase(t, map[string]aclCase{
 		"TV2":        {[]optionalACL{readOutput}, 2, true},
 		"before TV2": {[]optionalACL{readOutput}, 0, false},
 	}, func(o *outage, isSafe bool) {
@@ -128,7 +129,7 @@ func TestTV2AndReadKeepASuccessorFromCommittingAnEarlierAbort(t *testing.T) {
 		require.NoError(o, p.Begin(o.ctx()))
 		require.Error(o, o.work(p, "second", 20))
 		o.abort(p)
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		if isSafe {
 			require.Equal(o, []string{"elsewhere"}, o.visible())
 		} else {
@@ -138,7 +139,7 @@ func TestTV2AndReadKeepASuccessorFromCommittingAnEarlierAbort(t *testing.T) {
 }
 
 func TestCommitIsRepairedWithoutReadOnlyIfRetentionHasKeptItsFirstRecord(t *testing.T) {
-	eachAdviceCase(t, map[string]adviceCase{
+	eachACLCase(t, map[string]aclCase{
 		"kept":    {nil, 2, true},
 		"deleted": {nil, 2, false},
 	}, func(o *outage, isKept bool) {
@@ -153,10 +154,56 @@ func TestCommitIsRepairedWithoutReadOnlyIfRetentionHasKeptItsFirstRecord(t *test
 		restore := o.takeTopicOffline("out")
 		o.commit(p)
 		restore()
-		o.pass(time.Minute)
+		bubble.Pass(time.Minute)
 
 		o.begin(p, "second", 20)
 		o.abort(p)
 		require.Equal(o, isKept, slices.Contains(o.visible(), "last"))
+	})
+}
+
+// The session suspects nothing until the next transaction has added the partition or sent offsets. That one aborts.
+func TestReadAlterAndTV2KeepACommitWhoseLossIsFoundLate(t *testing.T) {
+	eachACLCase(t, map[string]aclCase{
+		"all three":     {allThreeACLs, 2, true},
+		"without ALTER": {[]optionalACL{readOutput, readOffsets}, 2, false},
+		"before TV2":    {allThreeACLs, 0, false},
+	}, func(o *outage, isSafe bool) {
+		p := o.producer()
+		o.begin(p, "first", 10)
+		time.AfterFunc(3*time.Second, o.cluster.TakeGroupOffline("g"))
+		o.commit(p)
+		require.NoError(o, p.Begin(o.ctx()))
+		_ = o.work(p, "second", 20) // it may find the loss, and is aborted in any case
+		o.abort(p)
+		bubble.Pass(time.Minute)
+		offset, _ := o.offset()
+		require.Equal(o, isSafe, offset == 10, "the group is at offset %d", offset)
+	})
+}
+
+// The predecessor's last transaction was aborted, but the one with the lost marker was committed.
+func TestReadKeepsASuccessorFromAbortingACommitThatItCannotIdentify(t *testing.T) {
+	eachACLCase(t, map[string]aclCase{
+		"with READ":    {[]optionalACL{readOutput}, 2, true},
+		"without READ": {nil, 2, false},
+	}, func(o *outage, isSafe bool) {
+		old := o.producer()
+		o.begin(old, "first", 10)
+		restore := o.takeTopicOffline("out")
+		o.commit(old)
+		require.NoError(o, old.Begin(o.ctx()))
+		require.NoError(o, old.ProduceSync(o.ctx(), &kgo.Record{Topic: "out", Partition: 1}).FirstErr())
+		o.abort(old)
+		kill(old)
+		restore()
+
+		p := o.producer()
+		require.NoError(o, p.Begin(o.ctx()))
+		require.Equal(o, isSafe, o.work(p, "second", 20) != nil)
+		o.abort(p)
+		bubble.Pass(time.Minute)
+		require.Equal(o, isSafe, o.pending(), "an operator can still write the commit marker")
+		require.False(o, slices.Contains(o.visible(), "first"))
 	})
 }
