@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
@@ -26,7 +27,7 @@ func TestTableOutlastsABrokerThatKnowsNoTopics(t *testing.T) {
 				}
 			},
 		})
-		pass(30 * time.Second)
+		bubble.Pass(30 * time.Second)
 		require.Positive(k, restarting.Hits())
 		restarting.Remove()
 		k.write(0, "a")

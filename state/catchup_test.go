@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
@@ -49,7 +50,7 @@ func (k *kit) replaceAndCompact(key string) {
 	}
 	k.write(0, key+"=new")
 	k.write(0, "last=1")
-	pass(2 * time.Second)
+	bubble.Pass(2 * time.Second)
 }
 
 func (k *kit) requireKeys(v *view, keys ...string) {
@@ -68,7 +69,7 @@ func TestALoadedViewHasKeysThatWereReplacedDuringItsLoad(t *testing.T) {
 		release := k.holdFetches()
 		v := k.newView()
 		k.run(v)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.replaceAndCompact("a")
 		k.slowFetches(time.Second)
 		release()
@@ -82,11 +83,11 @@ func TestSyncFindsKeysThatWereReplacedWhileItWaited(t *testing.T) {
 		k.write(0, "first=1")
 		v := k.loadedView()
 		release := k.holdFetches()
-		pass(6 * time.Second) // for the fetch that the follower has sent already
+		bubble.Pass(6 * time.Second) // for the fetch that the follower has sent already
 		k.write(0, "a=old")
 		synced := make(chan error)
 		go func() { synced <- v.Sync(context.Background()) }()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.replaceAndCompact("a")
 		k.slowFetches(time.Second)
 		release()
@@ -118,10 +119,10 @@ func TestCatchingUpDoesNotWaitForATransactionThatBeganDuringTheLoad(t *testing.T
 		release := k.holdFetches()
 		v := k.newView()
 		k.run(v)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		end := k.begin("-2", 0, "b=1")
 		release()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		require.True(k, v.Status().Loaded)
 		k.requireContents(v, "a=1")
 		end(kgo.TryAbort)
@@ -159,11 +160,11 @@ func TestAViewOfABusyTopicLoadsAfterABoundedNumberOfRounds(t *testing.T) {
 			withCleaner(t, time.Hour, func(k *kit) {
 				k.write(0, "a=1")
 				k.keepAborting(300 * time.Millisecond)
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Delay, Delay: c.fetchTime})
 				v := k.newView()
 				k.run(v)
-				pass(20 * c.fetchTime)
+				bubble.Pass(20 * c.fetchTime)
 				require.True(k, v.Status().Loaded, warningsIn(&k.log))
 				require.Contains(k, warningsIn(&k.log), behindWarning)
 			}, c.configs...)

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
@@ -139,7 +140,7 @@ func TestAChangelogThatCannotBeWrittenIsNoRecordsFault(t *testing.T) {
 func TestARunningLoopReportsARetentionAndContinues(t *testing.T) {
 	withTable(t, func(k *kit) {
 		w := k.start(newTable()).restores(2)
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		require.Empty(k, warningsIn(&k.log))
 		k.configure(changelog, "cleanup.policy", "compact,delete")
 		w.await("the report", func() bool { return strings.Contains(warningsIn(&k.log), "retention would delete values") })

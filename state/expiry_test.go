@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
 )
@@ -18,15 +19,15 @@ func TestValuesExpire(t *testing.T) {
 	withTable(t, func(k *kit) {
 		k.write(0, "old", "renewed")
 		w := k.start(newTable(expiry)).commits(2)
-		pass(45 * time.Second)
+		bubble.Pass(45 * time.Second)
 		k.write(0, "renewed")
 		w.commits(3)
-		pass(16 * time.Second)
+		bubble.Pass(16 * time.Second)
 		k.write(0, "old", "renewed")
 		w.commits(5)
 		require.Equal(k, []string{"old=1", "renewed=1", "renewed=2", "old=1", "renewed=3"}, k.outputs())
 
-		pass(50 * time.Second)
+		bubble.Pass(50 * time.Second)
 		k.write(0, "young")
 		w.commits(6).await("the sweep", func() bool { return w.tableOf(0).Keys == 1 })
 		w.stop()
@@ -60,7 +61,7 @@ func TestOnlyRetentionMayDeleteValuesThatHadNotExpiredAtTheLastCommit(t *testing
 		k.deleteRecords(changelog, 1)
 		require.ErrorIs(k, k.start(newTable(expiry)).failure(), state.ErrMismatch)
 		require.Contains(k, warningsIn(&k.log), "missing DESCRIBE_CONFIGS")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.process(newTable(expiry), "a")
 		require.Equal(k, []string{"a=1", "b=1", "a=1"}, k.outputs())
 	}, expiry)
@@ -70,14 +71,14 @@ func TestARestoreSkipsExpiredRecords(t *testing.T) {
 	expiry := state.ExpireAfter(time.Minute)
 	withTable(t, func(k *kit) {
 		k.process(newTable(expiry), "old")
-		pass(90 * time.Second)
+		bubble.Pass(90 * time.Second)
 		k.process(newTable(expiry), "young")
 		reads := k.countReadsFromStart(k.Net, 0)
 		k.process(newTable(expiry), "young")
 		require.Zero(k, reads.Load())
 		require.Equal(k, "young=2", k.lastOutput())
 
-		pass(40 * time.Second)
+		bubble.Pass(40 * time.Second)
 		k.resetOffset(0, 3)
 		k.process(newTable(expiry), "young", "old")
 		require.Equal(k, []string{"young=3", "old=1"}, k.outputs()[3:])

@@ -57,11 +57,6 @@ func withCleaner(t *testing.T, interval time.Duration, test func(*kit), configs 
 	})
 }
 
-func pass(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
-	synctest.Wait()
-}
-
 func (k *kit) admin() *kadm.Client { return kadm.NewClient(k.writer) }
 
 // createTopic takes configs such as "cleanup.policy=compact".

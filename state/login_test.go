@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -42,7 +43,7 @@ func TestViewStaysCurrentWhileLoginsAreRejected(t *testing.T) {
 			for range d / time.Second {
 				require.NoError(t, writer.ProduceSync(ctx, &kgo.Record{Topic: "t", Key: []byte(strconv.Itoa(keys)), Value: []byte("v")}).FirstErr())
 				keys++
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				require.Equal(t, keys, v.Status().Keys)
 			}
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -93,7 +94,7 @@ func TestARestoreRepairsTheLostCommitMarkerOfADeadMember(t *testing.T) {
 					w.restores(2 / c.processes)
 				}
 				k.write(c.blocked, "a")
-				pass(time.Minute)
+				bubble.Pass(time.Minute)
 				require.ElementsMatch(k, want, k.outputs())
 				for _, w := range successors {
 					w.stop()

@@ -13,9 +13,11 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // requireMismatch returns the error's text. A loop that fails must leave the evidence as it is, so it runs two.
@@ -131,16 +133,86 @@ func TestAMemberWithoutTheTableThatOnlyClosesAGapIsNoticed(t *testing.T) {
 	})
 }
 
+// docs/reference/state.md offers AcceptOffsets for this case.
+func TestAcceptOffsetsContinuesIfAResetHasErasedGaps(t *testing.T) {
+	withTable(t, func(k *kit) {
+		k.write(0, "slow", "b")
+		counts := newTable()
+		k.startLoop(k.source(), txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+			if string(r.Key) == "slow" {
+				return txnloop.Postpone(time.Hour)
+			}
+			return count(counts)(ctx, tx, r)
+		}), counts.Opt(), txnloop.Concurrency(4), txnloop.CommitPastGaps()).commits(1).stop()
+		k.resetOffset(0, 0)
+		k.requireMismatch("to rebuild the table")
+		k.start(newTable(state.AcceptOffsets())).commits(2).stop()
+		require.Equal(k, []string{"b=1", "slow=1", "b=2"}, k.outputs(), "the record past the gap counts twice")
+	})
+}
+
+// docs/runbooks.md advises the rebuild.
+func TestTableThatCommittedPastGapsIsExactAfterARebuild(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		s := newTally(e)
+		s.click(0, "waits", "b")
+		counts := s.table()
+		handle := func(_ context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+			if string(r.Key) == "waits" {
+				return txnloop.Postpone(time.Hour)
+			}
+			return counts.Set(tx, r, 1)
+		}
+		loop, err := txnloop.New(s.Client, txnloop.ConsumerGroup(s.group, []string{s.input}), txnloop.Each(handle),
+			counts.Opt(), txnloop.Concurrency(2), txnloop.CommitPastGaps())
+		require.NoError(t, err)
+		require.NoError(t, loop.Run(s.Within(10*time.Second)))
+		s.resetOffset(0) // the same offset, but without the list of finished records
+		require.ErrorContains(t, s.run(), "committed past gaps have changed")
+		s.rebuild()
+		require.Equal(t, map[string]int{"waits": 1, "b": 1}, s.counts())
+	}, txntest.SeedTopics(1, "clicks"))
+}
+
+// docs/state.md advises stopping them first.
+func TestATableCanBeAddedOnceAllOldProcessesHaveStopped(t *testing.T) {
+	withTable(t, func(k *kit) {
+		k.write(0, "a", "a")
+		k.startLoop(k.source(), ignore).commits(2).stop()
+		k.process(newTable(), "a")
+		k.process(newTable(), "a")
+		require.Equal(k, []string{"a=1", "a=2"}, k.outputs(), "the table starts empty, at the group's offset")
+
+		k.write(0, "a")
+		k.startLoop(k.source(), ignore).commits(1).stop() // an old process gets the partition
+		require.ErrorIs(k, k.start(newTable()).failure(), state.ErrMismatch)
+	})
+}
+
+// docs/state.md advises a changelog for each group.
+func TestEachGroupNeedsAChangelogOfItsOwn(t *testing.T) {
+	withCountedOrders(t, func(t *testing.T, e *bubble.Env) {
+		shared := state.NewTable("order-totals", state.JSON[Total]())
+		loop, err := txnloop.New(e.Client, txnloop.ConsumerGroup("audit", []string{"orders"}), addOrder(shared), shared.Opt())
+		require.NoError(t, err)
+		require.ErrorIs(t, loop.Run(e.Within(time.Minute)), state.ErrMismatch)
+
+		countOrders(e, "audit", "orders", state.NewTable("audit-totals", state.JSON[Total]()))
+		requireEachTotal(e, "audit-totals", 100)
+		requireEachTotal(e, "order-totals", 100)
+	})
+}
+
 func TestHarmlessChangesAreNoMismatch(t *testing.T) {
 	for name, change := range map[string]func(*kit){
 		"reset to the same offset":   func(k *kit) { k.resetOffset(0, 3) },
-		"idle without the table":     func(k *kit) { w := k.startLoop(k.source(), ignore); pass(time.Minute); w.stop() },
+		"idle without the table":     func(k *kit) { w := k.startLoop(k.source(), ignore); bubble.Pass(time.Minute); w.stop() },
 		"overwritten values deleted": func(k *kit) { k.deleteRecords(changelog, 1) },
 		"last tombstone removed": func(k *kit) {
 			k.configure(changelog, "delete.retention.ms", "1000")
 			k.process(newTable(), "b=delete")
 			k.on(changelog).begin("", 0, "active=segment")(kgo.TryAbort)
-			pass(time.Minute)
+			bubble.Pass(time.Minute)
 			require.Equal(k, []string{"0:a=2"}, k.logged())
 		},
 	} {
@@ -161,7 +233,7 @@ func TestAcceptOffsetsAdoptsATableOnce(t *testing.T) {
 		k.on(changelog).write(0, "a=41")
 		k.requireMismatch("no loop has left a checkpoint")
 		w := k.start(newTable(state.AcceptOffsets())).restores(2)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		w.stop()
 		require.Contains(k, warningsIn(&k.log), "restoring partition 0")
 		k.start(newTable()).restores(2).stop()
@@ -172,6 +244,47 @@ func TestAcceptOffsetsAdoptsATableOnce(t *testing.T) {
 		k.start(newTable(state.AcceptOffsets())).commits(1).stop()
 		require.Equal(k, []string{"a=42"}, k.outputs())
 	})
+}
+
+// The last commit changes no value, so the offset that fits the changelog is before the one where the group was.
+// docs/runbooks.md advises the reset.
+func TestRunbookResetToTheFormerOffsetRepeatsNothingAndAcceptOffsetsHidesTheNextMistake(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		s := newTally(e)
+		s.click(0, "a", "a", "not counted", "not counted")
+		run := func(opts ...state.Opt) error {
+			counts := s.table(opts...)
+			handle := func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+				tx.Produce(ctx, &kgo.Record{Topic: "bills", Value: r.Key}, nil)
+				if string(r.Key) != "a" {
+					return nil
+				}
+				n, _, err := counts.Get(tx, r)
+				if err != nil {
+					return err
+				}
+				return counts.Set(tx, r, n+1)
+			}
+			loop, err := txnloop.New(s.Client, txnloop.ConsumerGroup(s.group, []string{s.input}), txnloop.Each(handle), counts.Opt())
+			require.NoError(t, err)
+			return loop.Run(s.Within(10 * time.Second))
+		}
+		require.NoError(t, run())
+		s.click(0, "not counted")
+		require.NoError(t, run())
+
+		s.resetOffset(0)
+		require.ErrorIs(t, run(), state.ErrMismatch)
+		s.resetOffset(5)
+		require.NoError(t, run(state.AcceptOffsets()))
+		require.NoError(t, run())
+		require.Len(t, s.recordsOf("bills"), 5)
+		require.Equal(t, map[string]int{"a": 2}, s.counts())
+
+		s.resetOffset(0)
+		require.NoError(t, run(state.AcceptOffsets()))
+		require.Equal(t, map[string]int{"a": 4}, s.counts())
+	}, txntest.SeedTopics(1, "clicks"))
 }
 
 // The leader denies that it has the group's offset, so kgo would start again at the beginning.
@@ -193,6 +306,11 @@ func TestAnInputThatGoesBackIsNotCountedAgain(t *testing.T) {
 		err := k.start(newTable()).failure()
 		require.ErrorIs(k, err, state.ErrMismatch)
 		require.ErrorContains(k, err, "could apply records twice")
+		require.ErrorContains(k, err, "the input does not have offset 2")
 		require.Equal(k, []string{"a=1", "a=2"}, k.outputs())
+
+		k.resetOffset(0, 2) // as docs/runbooks.md advises
+		k.start(newTable(state.AcceptOffsets())).commits(1).stop()
+		require.Equal(k, []string{"a=1", "a=2", "a=3"}, k.outputs())
 	})
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -39,12 +40,12 @@ func TestViewFollowsAgainAfterAnOversizedFetch(t *testing.T) {
 		}
 
 		write("large", 2*limit)
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.NoError(t, v.Sync(ctx))
 		require.Contains(t, warningsIn(&log), "BrokerMaxReadBytes")
 		for i, key := range []string{"a", "b", "c"} {
 			write(key, 1)
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			require.Equal(t, i+2, v.Status().Keys)
 		}
 		cancel()

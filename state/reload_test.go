@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 )
 
@@ -24,7 +25,7 @@ func TestViewServesThroughAnOutageAndSaysHowStaleItIs(t *testing.T) {
 		before := time.Now()
 		k.Net.DownAll()
 		k.write(0, "a=2")
-		pass(21 * time.Second)
+		bubble.Pass(21 * time.Second)
 		k.requireContents(v, "a=1")
 		require.Error(k, v.Status().Err)
 		require.False(k, v.Status().SyncedAt.After(before))
@@ -44,9 +45,9 @@ func TestOfflinePartitionDelaysNoOther(t *testing.T) {
 		v := k.loadedView()
 		restore, err := k.cluster.TakeOffline(k.Topic, 0)
 		require.NoError(k, err)
-		pass(30 * time.Second)
+		bubble.Pass(30 * time.Second)
 		k.write(1, "a=1")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.requireContents(v, "a=1")
 		require.ErrorIs(k, v.Status().Err, kerr.LeaderNotAvailable)
 		restore()
@@ -61,7 +62,7 @@ func TestRecreatedTopicIsLoadedAgain(t *testing.T) {
 		v := k.loadedView()
 		_, err := k.admin().DeleteTopic(k.Ctx(), k.Topic)
 		require.NoError(k, err)
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.ErrorContains(k, v.Status().Err, "does not exist")
 		k.requireContents(v, "old=1")
 
@@ -70,7 +71,7 @@ func TestRecreatedTopicIsLoadedAgain(t *testing.T) {
 		k.write(0, "a=1", "b=1")
 		end := k.begin("-1", 1, "c=1")
 		k.Net.UpAll()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.requireContents(v, "old=1")
 
 		end(kgo.TryCommit)
@@ -92,7 +93,7 @@ func TestViewLoadsAgainIfItsNextRecordsAreDeleted(t *testing.T) {
 		_, err := k.admin().DeleteRecords(k.Ctx(), upTo)
 		require.NoError(k, err)
 		k.Net.UpAll()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.requireContents(v, "b=1")
 	})
 }
@@ -119,7 +120,7 @@ func TestViewThatMayHaveMissedATombstoneLoadsAgain(t *testing.T) {
 		k.Net.DownAll()
 		k.write(0, "a")
 		k.write(0, "b=1")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.Net.UpAll()
 		require.NoError(k, v.Sync(k.Ctx()))
 		k.requireContents(v, "b=1")
@@ -133,7 +134,7 @@ func TestFailedLookupOfTheRetentionDoesNotPreventAReload(t *testing.T) {
 		k.write(0, "a=1")
 		v := k.loadedView()
 		k.Net.DownAll()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		failed := k.Net.Inject(faultnet.Fault{
 			Key: int16(kmsg.DescribeConfigs), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.UnknownTopicOrPartition.Code,
 		})
@@ -150,7 +151,7 @@ func TestViewThatMayNotReadTheRetentionAssumesTheDefault(t *testing.T) {
 		k.write(0, "a=1")
 		v := k.loadedView()
 		k.Net.DownAll()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.Net.UpAll()
 		require.NoError(k, v.Sync(k.Ctx()))
 		require.NotContains(k, warningsIn(&k.log), "loads its topic again")
@@ -165,9 +166,9 @@ func TestHealthyViewLoadsOnceAndSendsLittle(t *testing.T) {
 				require.NoError(k, k.cluster.MoveLeader(k.Topic, 0, 0))
 				require.NoError(k, k.cluster.MoveLeader(k.Topic, 1, 0))
 				v := k.loadedView()
-				pass(time.Millisecond)
+				bubble.Pass(time.Millisecond)
 				k.Net.Reset()
-				pass(5 * time.Minute)
+				bubble.Pass(5 * time.Minute)
 				require.Equal(k, goals, k.Requests(kmsg.ListOffsets))
 				require.Zero(k, k.Requests(kmsg.DescribeConfigs))
 				require.LessOrEqual(k, k.Requests(kmsg.Fetch), 61, "one for each FetchMaxWait")
@@ -190,7 +191,7 @@ func TestLoadEndsIfTheLogShrinksBelowItsGoal(t *testing.T) {
 		})
 		v := k.newView()
 		k.run(v)
-		pass(10 * time.Minute)
+		bubble.Pass(10 * time.Minute)
 		require.NoError(k, v.Status().Err)
 		require.True(k, v.Status().Loaded)
 	})
@@ -203,10 +204,10 @@ func TestLoadThatOutlastsATombstoneStartsOver(t *testing.T) {
 		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Delay, Delay: 9 * time.Second})
 		v := k.newView()
 		k.run(v)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.write(0, "a")
 		k.write(0, "b=1")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.NoError(k, v.Sync(k.Ctx()))
 		k.requireContents(k.loadedView(), "b=1")
 		k.requireContents(v, "b=1")
@@ -217,7 +218,7 @@ func TestLongTransactionCausesNoReload(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		v := k.loadedView()
 		end := k.begin("-1", 0, "a=1")
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		end(kgo.TryCommit)
 		require.NoError(k, v.Sync(k.Ctx()))
 		require.NotContains(k, warningsIn(&k.log), "loads its topic again")
@@ -234,7 +235,7 @@ func TestTopicThatIsRecreatedEmptyEmptiesTheView(t *testing.T) {
 		require.NoError(k, v.Sync(k.Ctx()))
 		k.requireContents(v)
 		k.write(0, "b=1")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.requireContents(v, "b=1")
 	})
 }
@@ -243,11 +244,11 @@ func TestStatusShowsStalledFetches(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		v := k.loadedView()
 		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.NotLeaderForPartition.Code, Times: faultnet.Forever})
-		pass(6 * time.Second)
+		bubble.Pass(6 * time.Second)
 		k.write(0, "a=1")
 		start := time.Now()
 		for v.Status().Err == nil && time.Since(start) < 5*time.Minute {
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		require.LessOrEqual(k, time.Since(start), 15*time.Second)
 	})
@@ -260,9 +261,9 @@ func TestFailedConsumerRestartsWhileAPartitionIsOffline(t *testing.T) {
 		require.NoError(k, err)
 		defer restore()
 		k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.UnknownServerError.Code})
-		pass(30 * time.Second)
+		bubble.Pass(30 * time.Second)
 		k.write(1, "a=1")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.requireContents(v, "a=1")
 	})
 }
@@ -277,6 +278,18 @@ func TestViewThatAlwaysLoadsTooSlowlyWarnsAndContinues(t *testing.T) {
 	}, "cleanup.policy=compact", "delete.retention.ms=4000")
 }
 
+// docs/reference/state.md advises raising delete.retention.ms.
+func TestASlowViewLoadsWithoutAWarningOnceTombstonesAreKeptLonger(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		k.write(0, "a=1")
+		k.configure(k.Topic, "delete.retention.ms", "600000")
+		slow := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Delay, Delay: 9 * time.Second, Times: faultnet.Forever})
+		k.requireContents(k.loadedView(), "a=1")
+		require.Positive(k, slow.Hits())
+		require.NotContains(k, warningsIn(&k.log), "raise that setting")
+	}, "cleanup.policy=compact", "delete.retention.ms=4000")
+}
+
 // Rule 4. Only a leader epoch shows a truncation once the log has grown again.
 func TestViewLoadsAgainIfANewLeaderLacksItsRecords(t *testing.T) {
 	for name, isTruncated := range map[string]bool{"clean election": false, "unclean election": true} {
@@ -285,7 +298,7 @@ func TestViewLoadsAgainIfANewLeaderLacksItsRecords(t *testing.T) {
 				require.NoError(k, k.cluster.MoveLeader(k.Topic, 0, 0))
 				k.begin("-1", 0, "a=1")(kgo.TryCommit)
 				v := k.loadedView()
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				validated := k.Net.Inject(faultnet.Fault{
 					Key: int16(kmsg.OffsetForLeaderEpoch), Node: faultnet.Any, Action: faultnet.Rewrite,
 					Edit: func(_ kmsg.Request, resp kmsg.Response) {
@@ -295,7 +308,7 @@ func TestViewLoadsAgainIfANewLeaderLacksItsRecords(t *testing.T) {
 					},
 				})
 				require.NoError(k, k.cluster.MoveLeader(k.Topic, 0, 1))
-				pass(time.Minute)
+				bubble.Pass(time.Minute)
 				require.Positive(k, validated.Hits())
 				require.Equal(k, isTruncated, strings.Contains(warningsIn(&k.log), "has lost records"), warningsIn(&k.log))
 				k.requireContents(v, "a=1")

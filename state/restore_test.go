@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
@@ -27,7 +28,7 @@ func TestARestoreWaitsForValuesBehindAnOpenTransactionWhileOtherPartitionsContin
 		k.write(0, "a")
 		k.write(1, "b")
 		w = k.start(newTable()).commits(1)
-		pass(time.Minute) // longer than a rebalance may take
+		bubble.Pass(time.Minute) // longer than a rebalance may take
 		require.Equal(k, txnloop.TableStatus{Restoring: true, Remaining: 3, Keys: 1, Bytes: 2}, w.tableOf(0))
 		require.ErrorContains(k, w.Status().Err, `open transaction of "log-other" at offset 2`)
 		require.False(k, w.Status().Partitions[0].Backlogged)
@@ -48,7 +49,7 @@ func TestARestoreEndsWithItsAssignmentAndDelaysNeitherARebalanceNorAStop(t *test
 		require.Less(k, time.Since(began), 10*time.Second)
 
 		reads := k.countReadsFromStart(net, second.Status().Partitions[0].Partition)
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		require.Zero(k, reads.Load())
 		began = time.Now()
 		first.stop()
@@ -138,7 +139,7 @@ func TestAKeptBaseThatHasMissedATombstoneIsReadAgain(t *testing.T) {
 		cut := net.Inject(faultnet.Fault{Key: faultnet.Any, Node: faultnet.Any, Times: -1, Action: faultnet.CutBefore})
 		k.process(newTable(), "a=delete")
 		k.process(newTable(), "b")
-		pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		require.Equal(k, []string{"0:b=2"}, k.logged())
 		cut.Remove()
 		k.write(0, "a", "b")
@@ -159,7 +160,7 @@ func TestAFormerOwnerDoesNotReportItsSuccessorsCommitsAsAMismatch(t *testing.T) 
 		}
 		heartbeats := net.Inject(faultnet.Fault{Key: int16(kmsg.Heartbeat), Node: faultnet.Any, Times: -1, Action: faultnet.Answer})
 		lists := hold(kmsg.ListOffsets)
-		pass(2 * time.Second)
+		bubble.Pass(2 * time.Second)
 		end(kgo.TryAbort)
 		k.process(newTable(), "a")
 		confirmations := net.Requests(int16(kmsg.OffsetFetch))
@@ -183,7 +184,7 @@ func TestAFormerOwnerCannotOverwriteItsSuccessor(t *testing.T) {
 		sent := net.Requests(int16(kmsg.TxnOffsetCommit))
 		first.Resume()
 		first.await("its offsets", func() bool { return net.Requests(int16(kmsg.TxnOffsetCommit)) > sent })
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		heartbeats.Remove()
 		k.write(0, "a")
 		first.commits(2).stop()
@@ -215,7 +216,7 @@ func TestARestoreOutlastsAnOfflineChangelog(t *testing.T) {
 		k.write(0, "a")
 		k.write(1, "b")
 		w := k.start(newTable()).commits(1)
-		pass(15 * time.Second)
+		bubble.Pass(15 * time.Second)
 		require.ErrorContains(k, w.Status().Err, "restoring partition 0")
 		online()
 		w.commits(2).stop()

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/state"
 )
@@ -96,47 +97,47 @@ func TestOnlyRetentionExcusesMissingValues(t *testing.T) {
 	}{
 		"a long downtime": {minute, minute, func(k *kit) {
 			k.setRetention(2 * minute)
-			pass(2 * minute)
+			bubble.Pass(2 * minute)
 			k.deleteFirstValue()
 		}, true},
 		"a long downtime, with hidden configs": {minute, minute, func(k *kit) {
 			k.hideConfigs()
-			pass(2 * minute)
+			bubble.Pass(2 * minute)
 			k.deleteAllValues()
 		}, true},
 		"the retention was raised afterward": {minute, minute, func(k *kit) {
-			pass(2 * minute)
+			bubble.Pass(2 * minute)
 			k.deleteFirstValue()
 			k.setRetention(day)
 		}, true},
 		"the retention was raised afterward, and the log is empty": {minute, minute, func(k *kit) {
-			pass(2 * minute)
+			bubble.Pass(2 * minute)
 			k.deleteAllValues()
 			k.setRetention(day)
 		}, true},
 		"a longer expiry after a long downtime": {minute, day, func(k *kit) {
-			pass(2 * minute)
+			bubble.Pass(2 * minute)
 			k.deleteFirstValue()
 			k.setRetention(3 * day)
 		}, true},
 		"a longer expiry, and the log is empty": {minute, day, func(k *kit) {
-			pass(2 * minute)
+			bubble.Pass(2 * minute)
 			k.deleteAllValues()
 			k.setRetention(3 * day)
 		}, true},
 		"a shorter expiry, and the topic changes first": {day, minute, func(k *kit) {
 			k.setRetention(2 * minute)
-			pass(3 * minute)
+			bubble.Pass(3 * minute)
 			k.deleteFirstValue()
 		}, true},
 		"a new expiry, and the topic changes first": {0, minute, func(k *kit) {
 			k.setRetention(2 * minute)
-			pass(3 * minute)
+			bubble.Pass(3 * minute)
 			k.deleteFirstValue()
 		}, true},
 		"a new expiry, with hidden configs": {0, minute, func(k *kit) {
 			k.hideConfigs()
-			pass(3 * minute)
+			bubble.Pass(3 * minute)
 			k.deleteFirstValue()
 		}, true},
 
@@ -153,26 +154,26 @@ func TestOnlyRetentionExcusesMissingValues(t *testing.T) {
 		}, false},
 		"all recent values are deleted, some time after the expiry was raised": {minute, day, func(k *kit) {
 			k.setRetention(3 * day)
-			pass(3 * minute)
+			bubble.Pass(3 * minute)
 			k.process(expiring(day), "a")
 			k.deleteAllValues()
 		}, false},
 		"a new expiry, but the topic has no retention": {0, minute, func(k *kit) {
-			pass(3 * minute)
+			bubble.Pass(3 * minute)
 			k.deleteFirstValue()
 		}, false},
 		"the expiry was removed": {minute, 0, func(k *kit) {
 			k.hideConfigs()
-			pass(3 * minute)
+			bubble.Pass(3 * minute)
 			k.deleteFirstValue()
 		}, false},
 		"the changelog is recreated in a long downtime": {minute, minute, func(k *kit) {
-			pass(3 * minute)
+			bubble.Pass(3 * minute)
 			k.recreate(changelog, "cleanup.policy=compact,delete", "retention.ms=120000")
 		}, false},
 		"another writer changes a value in a long downtime": {minute, minute, func(k *kit) {
 			k.setRetention(2 * minute)
-			pass(3 * minute)
+			bubble.Pass(3 * minute)
 			k.deleteFirstValue()
 			k.on(changelog).write(0, "a=7")
 		}, false},
@@ -188,7 +189,7 @@ func TestOnlyRetentionExcusesMissingValues(t *testing.T) {
 					return
 				}
 				w := k.start(after).restores(2)
-				pass(time.Second) // for the new checkpoint
+				bubble.Pass(time.Second) // for the new checkpoint
 				w.stop()
 				require.NotContains(k, warningsIn(&k.log), "checking again")
 				k.process(after, "a")
@@ -209,7 +210,7 @@ func expiryOf(lifetime time.Duration) []state.Opt {
 func TestRetentionDoesNotExcuseAMovedOffset(t *testing.T) {
 	withTable(t, func(k *kit) {
 		k.process(expiring(time.Minute), "a", "b")
-		pass(3 * time.Minute)
+		bubble.Pass(3 * time.Minute)
 		k.deleteFirstValue()
 		k.resetOffset(0, 1)
 		require.ErrorContains(k, k.start(expiring(time.Minute)).failure(), "reset this partition's offset to 2")
@@ -237,7 +238,7 @@ func TestRetentionDoesNotExcuseAFormerLeadersHighWatermark(t *testing.T) {
 func TestExpiryCanBeAddedToTheProgramBeforeTheTopic(t *testing.T) {
 	withTable(t, func(k *kit) {
 		k.process(newTable(), "old")
-		pass(3 * time.Minute)
+		bubble.Pass(3 * time.Minute)
 		k.process(expiring(time.Minute), "young")
 		k.setRetention(2 * time.Minute)
 		k.deleteFirstValue()
@@ -245,6 +246,53 @@ func TestExpiryCanBeAddedToTheProgramBeforeTheTopic(t *testing.T) {
 		require.Equal(k, []string{"old=1", "young=1", "old=1", "young=2"}, k.outputs())
 		require.NotContains(k, warningsIn(&k.log), deletedWarning)
 	})
+}
+
+// docs/reference/state.md gives the order, in "Changing ExpireAfter".
+func TestChangingTheExpiryKeepsTheValuesOnlyInTheRightOrder(t *testing.T) {
+	for name, c := range map[string]struct {
+		before, after time.Duration // 0 for no expiry
+		// Exactly one of these changes the topic: before the deploy, or after it.
+		first, afterward func(*kit)
+	}{
+		"add":      {before: 0, after: day, afterward: func(k *kit) { k.setRetention(2*day + day) }},
+		"shorten":  {before: 7 * day, after: day, afterward: func(k *kit) { k.setRetention(2*day + day) }},
+		"lengthen": {before: day, after: 7 * day, first: func(k *kit) { k.setRetention(2*7*day + day) }},
+		"remove":   {before: day, after: 0, first: func(k *kit) { k.configure(changelog, "cleanup.policy", "compact") }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTable(t, func(k *kit) {
+				old, next := newTable(expiryOf(c.before)...), newTable(expiryOf(c.after)...)
+				k.process(old, "a")
+				if c.first != nil {
+					require.ErrorContains(k, k.start(next).failure(), "values may already be lost", "the wrong order")
+					c.first(k)
+				}
+				k.process(old, "a")
+				k.process(next, "a")
+				if c.afterward != nil {
+					c.afterward(k)
+					require.ErrorContains(k, k.start(old).failure(), "values may already be lost", "the wrong order")
+				}
+				k.process(next, "a")
+				require.Equal(k, []string{"a=1", "a=2", "a=3", "a=4"}, k.outputs())
+			}, expiryOf(c.before)...)
+		})
+	}
+}
+
+// docs/reference/state.md advises AcceptOffsets for this case.
+func TestAcceptOffsetsContinuesIfTheExpiryWasRemovedInALongDowntime(t *testing.T) {
+	withTable(t, func(k *kit) {
+		k.process(expiring(time.Minute), "a", "b")
+		bubble.Pass(3 * time.Minute)
+		k.deleteAllValues() // as retention would
+		k.configure(changelog, "cleanup.policy", "compact")
+		require.ErrorIs(k, k.start(newTable()).failure(), state.ErrMismatch)
+		k.process(newTable(state.AcceptOffsets()), "a")
+		k.process(newTable(), "a")
+		require.Equal(k, []string{"a=1", "b=1", "a=1", "a=2"}, k.outputs())
+	}, state.ExpireAfter(time.Minute))
 }
 
 func TestInputThatIsOlderThanTheExpiryWarnsOnce(t *testing.T) {
@@ -262,7 +310,7 @@ func TestInputThatIsOlderThanTheExpiryWarnsOnce(t *testing.T) {
 		for committed := range int64(2) {
 			writeAt(time.Now().Add(-61 * time.Minute))
 			w.commits(3 + committed)
-			pass(10 * time.Minute)
+			bubble.Pass(10 * time.Minute)
 		}
 		require.Equal(k, 1, strings.Count(warningsIn(&k.log), warning))
 	}, state.ExpireAfter(time.Hour))

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
 )
@@ -20,7 +21,7 @@ import (
 func (k *kit) writeSteadily() {
 	for i := range 200 {
 		k.write(0, fmt.Sprint(i%10))
-		pass(5 * time.Millisecond)
+		bubble.Pass(5 * time.Millisecond)
 	}
 }
 
@@ -28,7 +29,7 @@ func (k *kit) writeSteadily() {
 func (w *worker) timeToCommit(records int64) time.Duration {
 	w.k.Helper()
 	began := time.Now()
-	for synctest.Wait(); w.Stats().Records < records; pass(time.Millisecond) {
+	for synctest.Wait(); w.Stats().Records < records; bubble.Pass(time.Millisecond) {
 		require.Less(w.k, time.Since(began), time.Minute)
 	}
 	return time.Since(began)
@@ -62,7 +63,7 @@ func TestCommitsThatWriteAChangelogAreSpaced(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withTable(t, func(k *kit) {
 				w := k.startLoop(k.source(), txnloop.Each(c.handle), c.opts...)
-				pass(10 * time.Second)
+				bubble.Pass(10 * time.Second)
 				before := w.Stats().Transactions
 				k.writeSteadily()
 				require.LessOrEqual(k, w.timeToCommit(200), 150*time.Millisecond)
@@ -80,7 +81,7 @@ const noWait = 20 * time.Millisecond
 func (w *worker) settle() *worker {
 	w.k.Helper()
 	w.restores(2)
-	pass(time.Second)
+	bubble.Pass(time.Second)
 	return w
 }
 
@@ -111,7 +112,7 @@ func TestAPartitionSavesUpToAMinuteOfMarkers(t *testing.T) {
 			withTable(t, func(k *kit) {
 				w := k.start(newTable()).settle()
 				require.Less(k, w.request(0, "a"), noWait, "the first commit")
-				pass(quiet)
+				bubble.Pass(quiet)
 				require.InDelta(k, want, w.spendMarkers(0), 1)
 			})
 		})
@@ -131,7 +132,7 @@ func TestACommitWaitsOnlyIfAPartitionThatItWritesHasNoMarker(t *testing.T) {
 		require.Greater(k, w.timeToCommit(total), noWait, "both partitions")
 
 		k.write(0, "a")
-		pass(15 * time.Millisecond)
+		bubble.Pass(15 * time.Millisecond)
 		w.cancel()
 		require.Less(k, w.timeToCommit(total+1), noWait, "a drain")
 	})
@@ -145,7 +146,7 @@ func TestCommitsThatCouldNotWaitLeaveNoDebt(t *testing.T) {
 		}
 		require.Less(k, w.timeToCommit(100), time.Second)
 		require.Greater(k, w.Stats().Transactions, int64(15), "the full buffer has forced commits")
-		pass(100 * time.Millisecond)
+		bubble.Pass(100 * time.Millisecond)
 		require.Less(k, w.request(0, "a"), noWait)
 	})
 }
@@ -221,7 +222,7 @@ func TestACommitThatEmptiesAFullBufferDoesNotWait(t *testing.T) {
 		for i := range 100 {
 			k.write(0, fmt.Sprintf("%d=%01000d", i, i))
 		}
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		w.spendMarkers(1)
 		committed := w.Stats().Records
 		k.write(1, "other") // the next commit writes a partition that has no marker

@@ -2,6 +2,7 @@ package state_test
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"slices"
@@ -16,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
@@ -158,13 +160,68 @@ func TestABadValueFailsOnlyItsRecord(t *testing.T) {
 	})
 }
 
+// The documentation of DecodeError advises both repairs.
+func TestSettingOrDeletingAKeyReplacesAValueThatDoesNotDecode(t *testing.T) {
+	withTable(t, func(k *kit) {
+		raw, counts := state.NewTable(changelog, state.Bytes()), newTable()
+		k.write(0, "set=text", "deleted=text")
+		k.startLoop(k.source(), txnloop.Each(func(_ context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+			return raw.Set(tx, r, r.Value)
+		}), raw.Opt()).commits(2).stop()
+
+		var undecodable []string
+		k.write(0, "set", "deleted")
+		k.startLoop(k.source(), txnloop.Each(func(_ context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+			if _, _, err := counts.Get(tx, r); err != nil {
+				undecodable = append(undecodable, string(r.Key))
+			}
+			if string(r.Key) == "set" {
+				return counts.Set(tx, r, 7)
+			}
+			return counts.Delete(tx, r)
+		}), counts.Opt()).commits(2).stop()
+		require.Equal(k, []string{"set", "deleted"}, undecodable)
+		k.process(counts, "set", "deleted")
+		require.Equal(k, []string{"set=8", "deleted=1"}, k.outputs())
+	})
+}
+
+// docs/reference/state.md names both limits.
+func TestALargeValueNeedsBothLimitsRaised(t *testing.T) {
+	large := make([]byte, 1100<<10)
+	_, _ = rand.Read(large) // never fails
+	for name, c := range map[string]struct{ topic, producer bool }{
+		"only the topic's": {topic: true}, "only the producer's": {producer: true}, "both": {true, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			withTable(t, func(k *kit) {
+				raw := state.NewTable(changelog, state.Bytes())
+				opts := []txnloop.Opt{raw.Opt()}
+				if c.topic {
+					k.configure(changelog, "max.message.bytes", "2000000")
+				}
+				if c.producer {
+					opts = append(opts, txnloop.ProducerOpts(kgo.ProducerBatchMaxBytes(2_000_000)))
+				}
+				k.write(0, "a")
+				w := k.startLoop(k.source(), txnloop.Each(func(_ context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+					return raw.Set(tx, r, large)
+				}), opts...)
+				w.await("the first attempt", func() bool { return w.Stats().Records+w.Stats().Retries > 0 })
+				w.stop()
+				require.Equal(k, c.topic && c.producer, len(k.read(changelog)) == 1)
+			})
+		})
+	}
+}
+
 // If a probe's writes were not tried, its success would be evidence against every other record.
 func TestAChangelogThatRejectsEverythingCausesNoDeadLetters(t *testing.T) {
 	withTable(t, func(k *kit) {
 		k.configure(changelog, "max.message.bytes", "10")
 		k.write(0, "a", "b", "c")
 		w := k.start(newTable(), txnloop.DeadLetters(deadLetters), txnloop.RetryFor(time.Second))
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.ErrorIs(k, w.Status().Err, kerr.MessageTooLarge)
 		k.configure(changelog, "max.message.bytes", "100000")
 		w.commits(3).stop()
@@ -196,7 +253,7 @@ func TestTheChangelogIgnoresProducerOptsAndKeepsEmptyValues(t *testing.T) {
 func TestAHandlerCannotChangeAValueInPlace(t *testing.T) {
 	withTable(t, func(k *kit) {
 		raw := state.NewTable(changelog, state.Bytes())
-		k.write(0, "a=old", "a", "a")
+		k.write(0, "a=old", "a", "a", "set=old", "set", "set")
 		k.startLoop(k.source(), txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
 			if r.Value != nil {
 				defer clear(r.Value)
@@ -204,10 +261,13 @@ func TestAHandlerCannotChangeAValueInPlace(t *testing.T) {
 			}
 			value, _, err := raw.Get(tx, r)
 			tx.Produce(ctx, &kgo.Record{Topic: output, Value: value}, nil)
-			clear(value)
-			return err
-		}), raw.Opt()).commits(3).stop()
-		require.Equal(k, []string{"old", "old"}, k.outputs())
+			copy(value, "new")
+			if err != nil || string(r.Key) != "set" {
+				return err
+			}
+			return raw.Set(tx, r, value)
+		}), raw.Opt()).commits(6).stop()
+		require.Equal(k, []string{"old", "old", "old", "new"}, k.outputs(), "only Set keeps a change")
 	})
 }
 
@@ -225,7 +285,7 @@ func TestPendingWritesCountTowardTheBuffer(t *testing.T) {
 			}
 			return raw.Set(tx, r, make([]byte, 100<<10))
 		}), raw.Opt(), txnloop.Concurrency(2), txnloop.MaxBufferedBytes(1<<20))
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		ran := calls.Load()
 		close(release)
 		require.InDelta(k, 8, ran, 4)

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
 )
@@ -133,7 +134,7 @@ func (w *worker) failure() error {
 // await waits for a condition, while the loop runs.
 func (w *worker) await(what string, holds func() bool) {
 	w.k.Helper()
-	for began := time.Now(); !holds(); pass(50 * time.Millisecond) {
+	for began := time.Now(); !holds(); bubble.Pass(50 * time.Millisecond) {
 		select {
 		case <-w.done:
 			require.FailNow(w.k, "the loop has ended", "waiting for %s: %v", what, w.wait())

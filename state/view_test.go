@@ -19,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/state"
@@ -60,7 +61,7 @@ func TestViewFollowsItsTopicWithoutSync(t *testing.T) {
 		k.begin("-1", 1, "b=1")(kgo.TryCommit)
 		k.begin("-2", 1, "b=aborted")(kgo.TryAbort)
 		k.begin("-3", 1, "b=open")
-		pass(100 * time.Millisecond)
+		bubble.Pass(100 * time.Millisecond)
 		k.requireContents(v, "a=1", "b=1")
 	})
 }
@@ -105,7 +106,7 @@ func TestOverlappingTransactionsAreNoTrouble(t *testing.T) {
 		k.run(v)
 		for i := 1; i <= 30; i++ {
 			next := k.begin(fmt.Sprint("-", i), 0, fmt.Sprint("a=", i))
-			pass(time.Second)
+			bubble.Pass(time.Second)
 			end(kgo.TryCommit)
 			end = next
 			require.NoError(k, v.Status().Err)
@@ -132,9 +133,9 @@ func TestViewNoticesNewPartitions(t *testing.T) {
 		grow()
 		// The view finds the partition after 10 s, and starts a new follower. kgo enables that follower's partitions one by
 		// one, so its first fetch may lack some, and waits for 5 s. The next check, at 20 s, would read the record itself.
-		pass(16 * time.Second)
+		bubble.Pass(16 * time.Second)
 		k.write(3, "b=1")
-		pass(100 * time.Millisecond)
+		bubble.Pass(100 * time.Millisecond)
 		k.requireContents(v, "a=1", "b=1")
 	})
 }
@@ -164,6 +165,16 @@ func TestValueThatDoesNotDecodeFailsOnlyItsKey(t *testing.T) {
 		n, _, err := v.Get(k.Ctx(), []byte("bad"))
 		require.NoError(k, err)
 		require.Equal(k, 4, n)
+
+		k.write(0, "bad=five")
+		require.NoError(k, v.Sync(k.Ctx()))
+		_, _, err = v.Get(k.Ctx(), []byte("bad"))
+		require.ErrorAs(k, err, new(*state.DecodeError))
+		k.write(0, "bad")
+		require.NoError(k, v.Sync(k.Ctx()))
+		_, ok, err = v.Get(k.Ctx(), []byte("bad"))
+		require.NoError(k, err)
+		require.False(k, ok, "a tombstone removes the bad value")
 	})
 }
 
@@ -197,7 +208,7 @@ func TestConcurrentSyncsShareRequestsAndSeeTheirWrites(t *testing.T) {
 		slow := k.cluster.Inject(txntest.Fault{Key: int16(kmsg.ListOffsets), Node: txntest.AnyNode, Action: txntest.Delay, Delay: time.Second, Times: -1})
 		var callers sync.WaitGroup
 		for i := range 50 {
-			pass(10 * time.Millisecond)
+			bubble.Pass(10 * time.Millisecond)
 			key := fmt.Sprint(i)
 			k.write(0, key+"=1")
 			callers.Go(func() {
@@ -235,7 +246,7 @@ func TestStoppedViewServesWhatItHasAndCanRunAgain(t *testing.T) {
 		require.JSONEq(k, `{"loaded":true,"keys":1,"bytes":2,"synced_at":"2000-01-01T00:00:00Z","err":"state: run in topic \"t\": the view has stopped"}`, string(text))
 
 		k.run(v)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.requireContents(v, "a=2")
 		require.NoError(k, v.Status().Err)
 	})
@@ -331,7 +342,7 @@ func TestViewLoadsALogWhoseFirstRecordsAreDeleted(t *testing.T) {
 		v := k.loadedView()
 		k.requireContents(v, "b=1")
 		k.write(1, "d=1")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		k.requireContents(v, "b=1", "d=1")
 		require.Empty(k, warningsIn(&k.log))
 	})
@@ -343,13 +354,13 @@ func TestNewPartitionIsReadWhileATransactionHoldsTheGoal(t *testing.T) {
 		v := k.loadedView()
 		end := k.begin("-1", 0, "a=1")
 		defer end(kgo.TryAbort)
-		pass(15 * time.Second)
+		bubble.Pass(15 * time.Second)
 		_, err := k.admin().UpdatePartitions(k.Ctx(), 3, k.Topic)
 		require.NoError(k, err)
 		k.writer.PurgeTopicsFromClient(k.Topic)
 		k.write(1, "b=1")
 		k.write(2, "c=1")
-		pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		k.requireContents(v, "b=1", "c=1")
 	})
 }
@@ -358,9 +369,9 @@ func TestSyncReturnsAsSoonAsALongTransactionHasEnded(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		v := k.loadedView()
 		end := k.begin("-1", 0, "a=1")
-		pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		end(kgo.TryCommit)
-		pass(time.Millisecond)
+		bubble.Pass(time.Millisecond)
 		start := time.Now()
 		require.NoError(k, v.Sync(k.Ctx()))
 		require.Less(k, time.Since(start), 100*time.Millisecond)
@@ -386,23 +397,4 @@ func TestLoadPassesOnlyAConfirmedGap(t *testing.T) {
 			})
 		})
 	}
-}
-
-func TestViewRemembersOnlyTheTombstonesThatHideAValue(t *testing.T) {
-	inBubble(t, func(k *kit) {
-		v, early := k.loadedView(), time.Now()
-		writeEarly := func(text string) {
-			r := k.record(1, text)
-			r.Timestamp = early
-			require.NoError(k, k.writer.ProduceSync(k.Ctx(), r).FirstErr())
-		}
-		writeEarly("hidden=1")
-		pass(time.Second)
-		k.write(0, "hidden", "forgotten")
-		pass(time.Minute)
-		writeEarly("hidden=2")
-		writeEarly("forgotten=2")
-		require.NoError(k, v.Sync(k.Ctx()))
-		k.requireContents(v, "forgotten=2")
-	})
 }
