@@ -1,20 +1,16 @@
 package main
 
 import (
-	"context"
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
 
 	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
-	"github.com/ktxn/ktxn/txntest"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(kafkatest.Main(m)) }
@@ -64,36 +60,6 @@ func TestVerifyFindsEachContradiction(t *testing.T) {
 	write(shop.orders)
 	write(shop.payments)
 	require.ErrorContains(t, verifyWith(http.StatusCreated), "2 records")
-}
-
-// commitSignal is a hook that reports the first EndTxn request.
-type commitSignal chan struct{}
-
-func (c commitSignal) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
-	if key == int16(kmsg.EndTxn) {
-		select {
-		case c <- struct{}{}:
-		default:
-		}
-	}
-}
-
-func TestShutdownFinishesARunningRequest(t *testing.T) {
-	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, shop.orders, shop.payments))
-	committing := make(commitSignal, 1)
-	s, err := start(t.Context(), config{kafka: append(cluster.Opts(), kgo.WithHooks(committing)), instance: "a", topics: shop})
-	require.NoError(t, err)
-	slow := cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.Delay, Delay: 500 * time.Millisecond})
-	stopped := make(chan error, 1)
-	go func() {
-		<-committing
-		stopped <- s.stop()
-	}()
-	r, err := s.order(context.WithoutCancel(t.Context()), "1", "tea")
-	require.NoError(t, err)
-	require.Equal(t, http.StatusCreated, r.status, r.body)
-	require.NoError(t, <-stopped)
-	require.Equal(t, 1, slow.Hits())
 }
 
 func TestListenNeedsBrokers(t *testing.T) {

@@ -76,3 +76,17 @@ func TestShipmentReachesKafkaOnce(t *testing.T) {
 	}, time.Minute, 20*time.Millisecond)
 	require.Equal(t, 1, lost.Hits())
 }
+
+// docs/recipes/testing-outbox.md advises giving each record its own Offset.
+func TestSecondOrderShipsOnlyWithItsOwnOffset(t *testing.T) {
+	for offset, want := range map[int64]int{0: 1, 1: 2} {
+		db, out, ship := setUp(t)
+		for _, at := range []int64{0, offset} {
+			_, err := txnlooptest.Replay(t.Context(), ship, &kgo.Record{Topic: "orders", Offset: at, Key: []byte("tea")})
+			require.NoError(t, err)
+		}
+		rows, err := out.Waiting(t.Context(), db, "shipments", 10)
+		require.NoError(t, err)
+		require.Len(t, rows, want)
+	}
+}

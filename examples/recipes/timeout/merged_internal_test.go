@@ -120,3 +120,28 @@ func TestReminderWaitsWhileTheOffsetsCannotBeListed(t *testing.T) {
 		e.requireResults(results{"canceled-orders": {"unpaid"}})
 	})
 }
+
+// docs/recipes/timeout.md advises keeping ListEndOffsets.
+// TestReminderWaitsForAPaymentBehindAnOpenTransaction has this case with ListEndOffsets.
+func TestListCommittedOffsetsMissesAPaymentBehindAnOpenTransaction(t *testing.T) {
+	withEnv(t, func(t *testing.T, e env) {
+		e.Start(runMerger)
+		e.Start(func(ctx context.Context, nc *netclient.Client) error {
+			m := &mergeProgress{admin: kadm.NewClient(nc.KgoClient())}
+			return runLoops(ctx, nc, func(ctx context.Context, deadline time.Time) (err error) {
+				m.listedAt = time.Now()
+				if m.ends, err = m.admin.ListCommittedOffsets(ctx, mergedTopics...); err != nil {
+					return err
+				}
+				return m.check(ctx, deadline)
+			})
+		})
+		e.Produce(&kgo.Record{Topic: "order-events", Key: []byte("paid"), Value: []byte(anOrder), Timestamp: time.Now().Add(moment - payWithin)})
+		other := e.Client(kgo.TransactionalID("other"), kgo.TransactionTimeout(2*payWithin))
+		require.NoError(t, other.BeginTransaction())
+		require.NoError(t, other.ProduceSync(t.Context(), &kgo.Record{Topic: "payments", Key: []byte("paid")}).FirstErr())
+		e.Write("payments", "paid", "250")
+		<-time.After(2 * moment)
+		e.requireResults(results{"canceled-orders": {"paid"}})
+	})
+}

@@ -279,3 +279,20 @@ func TestOldReminderAndBadRecordsSettleNothing(t *testing.T) {
 	require.Len(t, call(nil, anOrder).Rejected, 1)
 	require.Equal(t, "paid-orders", call(key, aPayment).Output[0].Topic)
 }
+
+// docs/recipes/timeout.md advises writing an order and its payment to the same partition.
+func TestPaymentCountsOnlyInItsOrdersPartition(t *testing.T) {
+	for partition, want := range []results{{"paid-orders": {"1"}}, {"canceled-orders": {"1"}, "refunds": {"1"}}} {
+		withEnv(t, func(t *testing.T, e env) {
+			at := time.Now().Add(moment - payWithin) // the deadline is near
+			manual := e.Client(kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			require.NoError(t, manual.ProduceSync(t.Context(),
+				&kgo.Record{Topic: "order-events", Key: []byte("1"), Value: []byte(anOrder), Timestamp: at},
+				&kgo.Record{Topic: "order-events", Key: []byte("1"), Value: []byte(aPayment), Timestamp: at, Partition: int32(partition)},
+			).FirstErr())
+			e.Start(Run)
+			<-time.After(2 * moment)
+			e.requireResults(want)
+		})
+	}
+}

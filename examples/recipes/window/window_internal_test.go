@@ -83,3 +83,16 @@ func TestBadVisitClosesNoWindow(t *testing.T) {
 	require.Equal(t, "the timestamp is in the future", visit(t, values, []byte("a"), now.AddDate(1, 0, 0)))
 	require.Regexp(t, `^a@\S+ 1$`, visit(t, values, []byte("a"), now))
 }
+
+// docs/recipes/window.md advises keeping the margin for future timestamps well below grace.
+// The visits are dated in the past, so that the handler accepts the first one as it would with that margin.
+func TestVisitAtTheMarginClosesTheCurrentWindowOnlyBeyondGrace(t *testing.T) {
+	for margin, want := range map[time.Duration]string{
+		time.Hour:    "a@2020-05-01T00:00:00Z 1",
+		grace + size: "the visit's window is closed",
+	} {
+		values := txnlooptest.NewTable(state.JSON[windows]())
+		visit(t, values, []byte("a"), midnight.Add(margin))
+		require.Equal(t, want, visit(t, values, []byte("a"), midnight))
+	}
+}

@@ -15,19 +15,7 @@ import (
 	"github.com/ktxn/ktxn/txnloop/txnlooptest"
 )
 
-func TestSecondOrderShipsOnlyWithItsOwnOffset(t *testing.T) {
-	for offset, want := range map[int64]int{0: 1, 1: 2} {
-		db, out, ship := setUp(t)
-		for _, at := range []int64{0, offset} {
-			_, err := txnlooptest.Replay(t.Context(), ship, &kgo.Record{Topic: "orders", Offset: at, Key: []byte("tea")})
-			require.NoError(t, err)
-		}
-		rows, err := out.Waiting(t.Context(), db, "shipments", 10)
-		require.NoError(t, err)
-		require.Len(t, rows, want)
-	}
-}
-
+// docs/databases.md advises setting a table's value outside the inbox's function.
 func TestValueThatIsSetInsideTheInboxIsLostWhenTheCallIsRepeated(t *testing.T) {
 	table := state.NewTable("totals", state.JSON[int]())
 	for _, isInside := range []bool{false, true} {

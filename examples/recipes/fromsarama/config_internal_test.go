@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 )
 
+// docs/migrating.md requires a Config.Version of at least V2_5_0_0.
 func TestGroupMetadataFencesAFormerMemberOnlyFromVersion25(t *testing.T) {
 	d := newDeployment(t)
 	former, stop := d.startSarama(nil)
@@ -34,6 +35,7 @@ func TestGroupMetadataFencesAFormerMemberOnlyFromVersion25(t *testing.T) {
 	}
 }
 
+// docs/migrating.md requires sarama's auto-commit to be disabled.
 func TestAutoCommitMovesTheGroupOutsideATransaction(t *testing.T) {
 	for _, isEnabled := range []bool{false, true} {
 		d := newDeployment(t)

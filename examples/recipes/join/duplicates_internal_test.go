@@ -38,6 +38,7 @@ func dropDuplicatesOf(topic string) func(context.Context, *netclient.Client) err
 	}
 }
 
+// docs/recipes/join.md advises dropping duplicates first if producers can repeat records.
 func TestRepeatedRecordsAreJoinedAgainUnlessTheyAreDroppedFirst(t *testing.T) {
 	for prefix, want := range map[string]int{"raw-": 1, "": 2} {
 		synctest.Test(t, func(t *testing.T) {

@@ -13,11 +13,42 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/txntest"
 )
+
+// commitSignal is a hook that reports the first EndTxn request.
+type commitSignal chan struct{}
+
+func (c commitSignal) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
+	if key == int16(kmsg.EndTxn) {
+		select {
+		case c <- struct{}{}:
+		default:
+		}
+	}
+}
+
+func TestShutdownFinishesARunningRequest(t *testing.T) {
+	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, shop.orders, shop.payments))
+	committing := make(commitSignal, 1)
+	s, err := start(t.Context(), config{kafka: append(cluster.Opts(), kgo.WithHooks(committing)), instance: "a", topics: shop})
+	require.NoError(t, err)
+	slow := cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.Delay, Delay: 500 * time.Millisecond})
+	stopped := make(chan error, 1)
+	go func() {
+		<-committing
+		stopped <- s.stop()
+	}()
+	r, err := s.order(context.WithoutCancel(t.Context()), "1", "tea")
+	require.NoError(t, err)
+	require.Equal(t, http.StatusCreated, r.status, r.body)
+	require.NoError(t, <-stopped)
+	require.Equal(t, 1, slow.Hits())
+}
 
 // oneConnListener hands out the connections in its channel, so that a server can run in a bubble.
 type oneConnListener chan net.Conn
@@ -74,6 +105,7 @@ func statusAtExit(t *testing.T, isCommitSlow bool, run stopFunc) (status int) {
 	return status
 }
 
+// docs/operations.md advises shutting the server down first.
 func TestRunningRequestFailsIfThePublisherIsClosedBeforeTheServer(t *testing.T) {
 	require.Equal(t, http.StatusCreated, statusAtExit(t, false, serveUntilDone))
 	require.Equal(t, http.StatusServiceUnavailable, statusAtExit(t, false,
@@ -87,6 +119,7 @@ func TestRunningRequestFailsIfThePublisherIsClosedBeforeTheServer(t *testing.T) 
 		}))
 }
 
+// docs/recipes/publisher-service.md says what shutdownTimeout must cover.
 // The commit takes 9 s. After too short a shutdown, the exit races with the response that the outcome is unknown.
 func TestSlowCommitIsConfirmedOnlyIfTheShutdownCoversTheWaitOfPublish(t *testing.T) {
 	require.Equal(t, http.StatusCreated, statusAtExit(t, true, serveUntilDone))
