@@ -9,7 +9,7 @@ import (
 	"github.com/ktxn/ktxn/metrics"
 )
 
-// Dashboards and alerts depend on what the releases up to 2867941c exported. The plugins derive their names from these.
+// Dashboards and alerts depend on what the releases up to 39b175b4 exported. The plugins derive their names from these.
 func TestReleasedMetricsKeepTheirNamesAndLabels(t *testing.T) {
 	kinds := map[metrics.Kind]string{metrics.Counter: "counter", metrics.Gauge: "gauge", metrics.Histogram: "histogram"}
 	var got []string
@@ -67,5 +67,11 @@ func TestReleasedMetricsKeepTheirNamesAndLabels(t *testing.T) {
 		"gauge ktxn.view.keys ({key}) [topic]",
 		"gauge ktxn.view.size (By) [topic]",
 		"counter ktxn.dropped_records ({record}) [cause]",
+		"counter ktxn.publisher.calls ({call}) [publisher result]",
+		"histogram ktxn.publisher.call.duration (s) [publisher result]",
+		"gauge ktxn.publisher.waiters ({caller}) [publisher reason]",
+		"counter ktxn.publisher.transactions ({transaction}) [publisher]",
+		"counter ktxn.publisher.repeated_calls ({call}) [publisher]",
+		"gauge ktxn.publisher.stalled () [publisher topic partition]",
 	})
 }

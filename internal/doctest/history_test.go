@@ -15,7 +15,7 @@ var releaseHeading = regexp.MustCompile(`(?m)^- \[([0-9a-f]{7})[0-9a-f]*\]`)
 func TestOnlyUpgradingAndTheChangelogNameReleasedCommits(t *testing.T) {
 	all := pages(t)
 	releases := releaseHeading.FindAllStringSubmatch(all["docs/upgrading.md"], -1)
-	require.GreaterOrEqual(t, len(releases), 7, "the search finds the releases")
+	require.GreaterOrEqual(t, len(releases), 8, "the search finds the releases")
 	for _, release := range releases {
 		var namedBy []string
 		for name, page := range all {

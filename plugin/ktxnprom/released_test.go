@@ -1,7 +1,7 @@
 package ktxnprom_test
 
-// released has the names and sorted labels that the releases up to 2867941c exported, except for those that need
-// a database or a postponed record.
+// released has the names and sorted labels that the releases up to 39b175b4 exported, except for those that need
+// a database, a postponed record or a stalled partition.
 var released = []string{
 	"ktxn_commit_duration_seconds",
 	"ktxn_transactions_total outcome",
@@ -49,4 +49,9 @@ var released = []string{
 	"ktxn_view_keys topic",
 	"ktxn_view_size_bytes topic",
 	"ktxn_dropped_records_total cause",
+	"ktxn_publisher_calls_total publisher result",
+	"ktxn_publisher_call_duration_seconds publisher result",
+	"ktxn_publisher_waiters publisher reason",
+	"ktxn_publisher_transactions_total publisher",
+	"ktxn_publisher_repeated_calls_total publisher",
 }
