@@ -4,6 +4,7 @@ import (
 	"context"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnloop"
 )
@@ -140,5 +142,60 @@ func TestAttemptStartsAgainWithANewAssignment(t *testing.T) {
 		k.pass(2 * time.Second)
 		kept := log.of(1 - k.read(k.out)[0])
 		require.Contains(k, kept[1:], 1)
+	})
+}
+
+// docs/reference/txnloop-concurrency.md advises a batch handler to name the record.
+func TestBatchHandlerThatNamesTheRecordDelaysNoOtherPartitionAndCountsAttempts(t *testing.T) {
+	followedAndIgnored(t, cooperative, 2, func(k *kit, isFollowed bool) {
+		k.produce(4)
+		var attempt atomic.Int64
+		k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			for _, r := range recs {
+				if number(r) != 0 {
+					continue
+				}
+				attempt.Store(int64(tx.Attempt(r)))
+				err := txnloop.RetryAfter(errBad, 20*time.Second)
+				if isFollowed {
+					return &txnloop.RecordError{Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Err: err}
+				}
+				return err
+			}
+			return k.mirror(ctx, tx, recs)
+		})
+		k.pass(10 * time.Second)
+		require.Equal(k, isFollowed, k.committed(1) == 2)
+		k.pass(20 * time.Second)
+		require.Equal(k, isFollowed, attempt.Load() > 1)
+	})
+}
+
+// docs/txnloop.md shows chargeUpToFiveTimes.
+
+func chargeUpToFiveTimes(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+	err := charge(ctx, tx, r)
+	if err != nil && tx.Attempt(r) >= 5 {
+		tx.Reject(r, err)
+		return nil
+	}
+	return txnloop.RetryAfter(err, time.Minute) // nil if err is nil
+}
+
+func TestFifthFailedChargeIsRejected(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.Write(`{"count": 2, "price": 3}`)
+		var calls []time.Time
+		loop, err := txnloop.New(e.Client, txnloop.ConsumerGroup("charges", []string{"orders"}),
+			txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+				calls = append(calls, time.Now())
+				payments.calls.Store(0) // the next call fails
+				return chargeUpToFiveTimes(ctx, tx, r)
+			}), txnloop.DeadLetters("bad-orders"))
+		require.NoError(t, err)
+		require.NoError(t, loop.Run(e.Within(5*time.Minute)))
+		require.Len(t, calls, 5)
+		require.GreaterOrEqual(t, calls[4].Sub(calls[0]), 4*time.Minute, "a shorter outage rejects no order")
+		e.RequireCommitted("bad-orders", `{"count": 2, "price": 3}`)
 	})
 }

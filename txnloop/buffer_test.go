@@ -1,6 +1,7 @@
 package txnloop_test
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"sync/atomic"
@@ -96,5 +97,30 @@ func TestCatchUpAfterAnOutageUsesFullBatches(t *testing.T) {
 		// The batches that were bisected take a few calls each.
 		require.Less(k, log.count()-failed, 3000/100+70)
 		require.Less(k, p.Stats().Transactions, int64(3000/100+70))
+	})
+}
+
+// Three partitions have a backlog of slow records, and the fourth gets 750 ms of work.
+// docs/reference/txnloop-concurrency.md advises raising MaxBufferedBytes for bursts.
+func TestLargerBufferLetsABurstPassTheBacklogs(t *testing.T) {
+	followedAndIgnored(t, cooperative, 4, func(k *kit, isFollowed bool) {
+		limit := txnloop.MaxBufferedBytes(200 << 10)
+		if isFollowed {
+			limit = txnloop.MaxBufferedBytes(16 << 20)
+		}
+		for partition := range int32(3) {
+			k.upload(partition, 600, nil)
+		}
+		k.run(txnloop.Each(func(_ context.Context, _ *txnloop.Tx, r *kgo.Record) error {
+			if r.Partition < 3 {
+				k.pass(200 * time.Millisecond)
+			}
+			k.pass(time.Millisecond / 2)
+			return nil
+		}), limit).awaitPartitions(4)
+		k.pass(10 * time.Second)
+		k.upload(3, 1500, nil)
+		k.pass(3 * time.Second)
+		require.Equal(k, isFollowed, k.committed(3) == 1500, "committed: %d", k.committed(3))
 	})
 }

@@ -2,6 +2,7 @@ package txnloop_test
 
 import (
 	"context"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -155,5 +156,87 @@ func TestRebalanceWithoutCallbacksDoesNotWaitForACall(t *testing.T) {
 		}
 		require.Less(k, time.Since(began), 15*time.Second)
 		k.finished()
+	})
+}
+
+// Offset 2 is failing when the first process stops.
+// docs/reference/txnloop.md advises against committing in a callback.
+func TestCommitInACallbackSkipsUnprocessedRecords(t *testing.T) {
+	followedAndIgnored(t, cooperative, 1, func(k *kit, isFollowed bool) {
+		k.produce(5)
+		onRevoked := kgo.OnPartitionsRevoked(func(_ context.Context, cl *kgo.Client, _ map[string][]int32) {
+			if !isFollowed {
+				assert.NoError(k, cl.CommitUncommittedOffsets(k.Context()))
+			}
+		})
+		p := k.process().run(k.consumerGroup(onRevoked), oneByOne(retriable(k.failing(oneOf(2)))))
+		p.awaitRecords(2)
+		require.NoError(k, p.stop())
+		k.run(k.mirror)
+		k.eventually("the offset is at the end", func() bool { return k.committed(0) == 5 })
+		require.Equal(k, isFollowed, len(k.read(k.out)) == 5, "output: %v", k.read(k.out))
+	})
+}
+
+// The poll has a deadline of a second. The callback gives up on it after 30 s, because the test could not end otherwise.
+// docs/reference/txnloop.md advises against polling in a callback.
+func TestPollInACallbackBlocksTheRebalanceDespiteItsDeadline(t *testing.T) {
+	followedAndIgnored(t, cooperative, 2, func(k *kit, isFollowed bool) {
+		var once sync.Once
+		onRevoked := kgo.OnPartitionsRevoked(func(ctx context.Context, cl *kgo.Client, _ map[string][]int32) {
+			if isFollowed {
+				return
+			}
+			once.Do(func() {
+				ctx, cancel := context.WithTimeout(ctx, time.Second)
+				defer cancel()
+				returned := make(chan struct{})
+				go func() {
+					defer cl.AllowRebalance()
+					cl.PollFetches(ctx)
+					close(returned)
+				}()
+				select {
+				case <-returned:
+				case <-time.After(30 * time.Second):
+				}
+			})
+		})
+		k.process().run(k.consumerGroup(onRevoked), k.mirror).awaitPartitions(2)
+		began := time.Now()
+		k.run(k.mirror).awaitPartitions(1)
+		require.Equal(k, isFollowed, time.Since(began) < 30*time.Second, "the rebalance took %v", time.Since(began))
+		k.produce(4)
+		k.finished()
+	})
+}
+
+// One member leaves and another joins, during a call that runs until its context is canceled. The session lasts 6 s.
+// docs/reference/txnloop.md advises a HandlerTimeout below the session timeout.
+func TestHandlerTimeoutBelowTheSessionKeepsAKIP848MemberInItsGroup(t *testing.T) {
+	followedAndIgnored(t, kip848, 6, func(k *kit, isFollowed bool) {
+		timeout := 30 * time.Second
+		if isFollowed {
+			timeout = sessionTimeout - time.Second
+		}
+		var wasCalled, wasExpelled atomic.Bool
+		onLost := kgo.OnPartitionsLost(func(context.Context, *kgo.Client, map[string][]int32) { wasExpelled.Store(true) })
+		onAssigned := kgo.OnPartitionsAssigned(func(context.Context, *kgo.Client, map[string][]int32) {}) // it waits for the call
+		leaving := k.run(k.mirror)
+		k.process().run(k.consumerGroup(onAssigned, onLost), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			if !wasCalled.Swap(true) {
+				<-ctx.Done()
+				return txnloop.Retriable(ctx.Err())
+			}
+			return k.mirror(ctx, tx, recs)
+		}, txnloop.HandlerTimeout(timeout)).awaitPartitions(3)
+		k.produce(6)
+		k.eventually("the call has begun", wasCalled.Load)
+		require.NoError(k, leaving.stop())
+		k.pass(time.Second)
+		k.run(k.mirror)
+		k.pass(40 * time.Second)
+		k.finished()
+		require.Equal(k, isFollowed, !wasExpelled.Load())
 	})
 }

@@ -55,5 +55,7 @@ func TestInconsistentProtocolNamesTheBalancerOption(t *testing.T) {
 		err := k.run(k.mirror).wait()
 		require.ErrorIs(k, err, kerr.InconsistentGroupProtocol)
 		require.ErrorContains(k, err, "kgo.Balancers")
+		k.produce(3)
+		k.finished() // by the first member
 	})
 }

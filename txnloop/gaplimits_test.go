@@ -110,3 +110,47 @@ func TestMetadataOfManyPartitionsIsSentInSeveralRequests(t *testing.T) {
 		})
 	}
 }
+
+// The gaps are at 2 and 7, and 7 still fails.
+func TestCommitsPastGapsResumeWhenTheMetadataLimitIsRaisedAgain(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) {
+		k.leaveGaps()
+		p := k.process()
+		lowered := p.rejectOffsets(10, kerr.OffsetMetadataTooLarge)
+		p.runPastGaps(oneOf(7)).awaitFailure("commit")
+		k.pass(20 * time.Second)
+		require.EqualValues(k, 2, k.committed(0))
+		lowered.Remove()
+		k.pass(20 * time.Second)
+		require.EqualValues(k, 7, k.committed(0))
+		require.ElementsMatch(k, []int{0, 1, 2, 3, 4, 5, 6, 8, 9}, k.read(k.out))
+	})
+}
+
+// fillGapList expects that the list of gaps is full after about n gaps, and that the next owner can read it. Every other
+// record has the failing key, so each success needs a gap.
+func (k *kit) fillGapList(n int) {
+	k.Helper()
+	k.keys = 2
+	k.produce(3 * n)
+	p := k.process().runPastGaps(oneOf(0))
+	p.awaitRecords(n)
+	p.awaitFailure("close gaps")
+	require.NoError(k, p.stop())
+	require.Empty(k, p.failed("commit"))
+	require.InEpsilon(k, n, p.Stats().Records, 0.1)
+
+	k.process().runPastGaps(oneOf())
+	k.closedGaps()
+}
+
+func TestDefaultMetadataSettingHolds1500Gaps(t *testing.T) {
+	on(t, []setup{cooperative}, 1, func(k *kit) { k.fillGapList(1500) })
+}
+
+// docs/reference/txnloop-concurrency.md advises raising this setting for a longer list.
+func TestLargestMetadataSettingHoldsEightTimesTheGaps(t *testing.T) {
+	raised := kafkatest.Latest()
+	raised.Overrides = "offset.metadata.max.bytes=32767"
+	on(t, []setup{{name: "kafka", kafka: &raised}}, 1, func(k *kit) { k.fillGapList(8 * 1500) })
+}

@@ -3,6 +3,7 @@ package txnloop_test
 import (
 	"context"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -225,5 +226,74 @@ func TestGapsSurviveRebalances(t *testing.T) {
 		isFixed.Store(true)
 		k.eventually("the gaps are closed", func() bool { return k.committed(0)+k.committed(1) == 20 })
 		require.Len(k, k.read(k.out), 20)
+	})
+}
+
+// mirrorWithKgo processes the rest of the input with a client that knows nothing of the list of gaps.
+func (k *kit) mirrorWithKgo() {
+	k.Helper()
+	cl := k.kgo(kgo.ConsumerGroup(k.group), kgo.ConsumeTopics(k.in), kgo.DisableAutoCommit())
+	for next := int64(0); next < int64(k.sent); {
+		fetches := cl.PollFetches(k.Context())
+		require.NoError(k, fetches.Err())
+		for r := range fetches.RecordsAll() {
+			require.NoError(k, cl.ProduceSync(k.Context(), &kgo.Record{Topic: k.out, Value: r.Value}).FirstErr())
+			next = r.Offset + 1
+		}
+	}
+	require.NoError(k, cl.CommitUncommittedOffsets(k.Context()))
+	cl.Close()
+}
+
+// docs/releases/c6012ed3.md advises turning the option off, and waiting for the list to empty, before a rollback.
+func TestGroupSwitchesToCommitPastGapsAndBackWithoutDuplicates(t *testing.T) {
+	followedAndIgnored(t, cooperative, 1, func(k *kit, isFollowed bool) {
+		k.keys = 5
+		k.produce(5)
+		k.mirrorWithKgo()
+
+		without := k.run(k.mirror, txnloop.Concurrency(8))
+		without.awaitPartitions(1)
+		require.NoError(k, without.stop())
+		k.produce(10)
+		with := k.process().runPastGaps(oneOf(7))
+		with.awaitRecords(8)
+		require.NoError(k, with.stop())
+		hasList := func() bool { return strings.Contains(k.stored().Metadata, ";gaps=") }
+		require.True(k, hasList())
+
+		if isFollowed {
+			without = k.run(k.mirror, txnloop.Concurrency(8))
+			k.eventually("the list is gone", func() bool { return !hasList() })
+			require.NoError(k, without.stop())
+		}
+		k.produce(5)
+		k.mirrorWithKgo()
+		if isFollowed {
+			out := k.read(k.out)
+			require.Len(k, out, k.sent)
+			require.Len(k, slices.Compact(slices.Sorted(slices.Values(out))), k.sent)
+			return
+		}
+		require.Len(k, k.read(k.out), k.sent+6, "kgo repeats the offsets 8 to 14, except for the gap at 12")
+	})
+}
+
+// The offsets 0 to 9 are committed, except for 2 and 7, and 2 is to be skipped.
+// docs/txnloop.md advises rejecting a record instead of resetting the group's offset.
+func TestRejectingAGapDuplicatesNothingButAResetDoes(t *testing.T) {
+	followedAndIgnored(t, cooperative, 1, func(k *kit, isFollowed bool) {
+		k.leaveGaps()
+		if !isFollowed {
+			k.editStored(func(o *kadm.Offset) { *o = kadm.Offset{Topic: k.in, At: 3, LeaderEpoch: -1} })
+		}
+		k.run(k.rejecting(oneOf(2)), txnloop.Concurrency(8), txnloop.CommitPastGaps(), txnloop.DeadLetters(k.letters))
+		if isFollowed {
+			k.closedGaps(2)
+			require.Equal(k, []int{2}, k.read(k.letters))
+			return
+		}
+		k.eventually("the offset is at the end", func() bool { return k.committed(0) == 10 })
+		require.ElementsMatch(k, []int{0, 1, 3, 4, 5, 6, 8, 9, 3, 4, 5, 6, 7, 8, 9}, k.read(k.out))
 	})
 }

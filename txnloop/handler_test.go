@@ -3,6 +3,8 @@ package txnloop_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -13,9 +15,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnloop/txnlooptest"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // The handler overwrites its records and fails. Then it forwards them, with a context that it cancels.
@@ -244,5 +249,46 @@ func TestPromisesOfAStuckCallAreCalledWhenItReturns(t *testing.T) {
 		k.pass(time.Second)
 		require.Len(k, promised, 1)
 		require.ErrorIs(k, <-promised, kgo.ErrAborting)
+	})
+}
+
+// docs/getting-started.md warns that only what a handler writes through tx takes effect exactly once.
+func TestAbortRepeatsAHandlersOtherEffectsButNotItsOutput(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.Cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.TransactionAbortable.Code})
+		var mails atomic.Int32
+		handler := txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, order *kgo.Record) error {
+			mails.Add(1)
+			tx.Produce(ctx, &kgo.Record{Topic: "bills", Value: order.Value}, nil)
+			return nil
+		})
+		require.NoError(t, txnlooptest.Run(t.Context(), e.Cluster, handler, []*kgo.Record{bubble.Order("tea")}))
+		require.EqualValues(t, 2, mails.Load())
+		e.RequireCommitted("bills", "tea")
+	})
+}
+
+// docs/txnloop.md advises giving the other service an idempotency key.
+func TestIdempotencyKeyHidesARepeatedCallFromAService(t *testing.T) {
+	on(t, bothGroups, 1, func(k *kit) {
+		k.produce(3)
+		var mu sync.Mutex
+		requests := 0
+		charged := make(map[string]bool)
+		p := k.process()
+		aborted := p.inject(kmsg.Produce, faultnet.Answer, 1, kerr.TransactionAbortable.Code)
+		p.run(k.source(), oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			mu.Lock()
+			defer mu.Unlock()
+			requests++
+			charged[fmt.Sprint(recs[0].Topic, "/", recs[0].Partition, "/", recs[0].Offset)] = true
+			return k.mirror(ctx, tx, recs)
+		}))
+		k.finished()
+		require.NoError(k, p.stop())
+		require.Equal(k, 1, aborted.Hits())
+		require.Greater(k, requests, 3)
+		require.Len(k, charged, 3)
 	})
 }

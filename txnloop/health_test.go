@@ -1,6 +1,10 @@
 package txnloop_test
 
 import (
+	"context"
+	"fmt"
+	"net/http"
+	"net/http/httptest"
 	"syscall"
 	"testing"
 	"time"
@@ -10,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
@@ -73,5 +78,37 @@ func TestPartitionThatWasJustResumedIsHealthy(t *testing.T) {
 		require.NoError(k, p.stop())
 		require.Greater(k, p.Stats().Records, int64(50))
 		require.Empty(k, p.failures)
+	})
+}
+
+// docs/txnloop.md shows readiness.
+
+func readiness(loop *txnloop.Loop) http.HandlerFunc {
+	return func(w http.ResponseWriter, _ *http.Request) {
+		if status := loop.Status(); !status.Ready {
+			http.Error(w, fmt.Sprintf("%+v", status), http.StatusServiceUnavailable)
+		}
+	}
+}
+
+func TestReadinessFollowsTheLoop(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		var loop *txnloop.Loop
+		probe := func() int {
+			response := httptest.NewRecorder()
+			readiness(loop)(response, nil)
+			return response.Code
+		}
+		var whileRunning int
+		loop, err := txnloop.New(e.Client, txnloop.ConsumerGroup("g", []string{"orders"}), func(context.Context, *txnloop.Tx, []*kgo.Record) error {
+			whileRunning = probe()
+			return nil
+		})
+		require.NoError(t, err)
+		require.Equal(t, http.StatusServiceUnavailable, probe())
+		e.Write("tea")
+		require.NoError(t, loop.Run(e.Within(10*time.Second)))
+		require.Equal(t, http.StatusOK, whileRunning)
 	})
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strconv"
 	"strings"
@@ -18,6 +19,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/goleak"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/netclient"
@@ -27,7 +29,8 @@ import (
 )
 
 func TestMain(m *testing.M) {
-	_ = flag.Set("test.parallel", "4") // they mostly wait; go test's -parallel comes after this
+	_ = flag.Set("test.parallel", "4")             // they mostly wait; go test's -parallel comes after this
+	slog.SetDefault(slog.New(slog.DiscardHandler)) // the failures that tests cause would bury a test's own
 	goleak.VerifyTestMain(kafkatest.Main(m))
 }
 
@@ -334,4 +337,28 @@ func (k *kit) ids(states ...string) []string {
 	listed, err := k.admin.ListTransactions(k.Context(), nil, states)
 	require.NoError(k, err)
 	return slices.DeleteFunc(listed.TransactionalIDs(), func(id string) bool { return !strings.Contains(id, k.group) })
+}
+
+// followedAndIgnored is bubble.FollowedAndIgnored with a kit. The run that ignores the manual's rule shows that the
+// test has the case against which the rule protects.
+func followedAndIgnored(t *testing.T, s setup, partitions int, test func(k *kit, isFollowed bool)) {
+	t.Helper()
+	for name, isFollowed := range map[string]bool{"followed": true, "ignored": false} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{s}, partitions, func(k *kit) { test(k, isFollowed) })
+		})
+	}
+}
+
+// billInLoop copies an order to the topic bills.
+func billInLoop(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+	tx.Produce(ctx, &kgo.Record{Topic: "bills", Value: r.Value}, nil)
+	return nil
+}
+
+// runOnOrdersFor runs a loop of the consumer group "billing" for d.
+func runOnOrdersFor(e *bubble.Env, d time.Duration, handle txnloop.Handler, opts ...txnloop.Opt) {
+	loop, err := txnloop.New(e.Client, txnloop.ConsumerGroup("billing", []string{"orders"}), handle, opts...)
+	require.NoError(e.T, err)
+	require.NoError(e.T, loop.Run(e.Within(d)))
 }

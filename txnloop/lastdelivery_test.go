@@ -11,7 +11,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
@@ -200,5 +202,39 @@ func TestPrefetchedLastDeliveriesOutliveTheirLocks(t *testing.T) {
 		require.NoError(k, p.stop())
 		require.NotEmpty(k, k.read(k.letters))
 		k.finished(k.read(k.letters)...)
+	})
+}
+
+// pollAndMark gives the group's next order one delivery, in a member that writes no claim.
+func pollAndMark(e *bubble.Env, status kgo.AckStatus) {
+	consumer, err := shareconsumer.New(e.Client, "shared-billing", shareconsumer.Topics("orders"))
+	require.NoError(e.T, err)
+	batch, err := consumer.Poll(e.Within(time.Minute), 1)
+	require.NoError(e.T, err)
+	batch.Records[0].Ack(status)
+	require.NoError(e.T, consumer.Close(e.T.Context()))
+}
+
+// shareconsumer's TestBrokerDeadLettersARecordThatAClaimHasCommitted has the same crash with the broker's
+// dead letters.
+func TestDeadLetterDroppedSparesARecordThatWasCommittedInItsLastDelivery(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.Write("tea")
+		require.NoError(t, billShared(e.Within(20*time.Second), e.Client, txnloop.Each(billInLoop)))
+		e.Write("cake")
+		for range 4 { // of five deliveries
+			pollAndMark(e, kgo.AckRelease)
+		}
+		e.KillAt(e.Cut(kmsg.EndTxn, txntest.CutAfter), func(ctx context.Context, nc *netclient.Client) error {
+			_ = billShared(ctx, nc, txnloop.Each(billInLoop)) // a killed process reports nothing
+			return nil
+		})
+		e.Write("pie")
+		pollAndMark(e, kgo.AckReject) // the group passes it without a claim, and does not deliver the cake again
+
+		require.NoError(t, billShared(e.Within(time.Minute), e.Client, txnloop.Each(billInLoop)))
+		e.RequireCommitted("bills", "tea", "cake")
+		e.RequireCommitted("bad-orders", "pie")
 	})
 }

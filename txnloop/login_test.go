@@ -1,17 +1,24 @@
 package txnloop_test
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/scram"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -127,4 +134,58 @@ func TestRejectedLoginsEndRunOnceItsConnectionsAreLost(t *testing.T) {
 		require.ErrorIs(k, p.wait(), kerr.SaslAuthenticationFailed)
 		require.Positive(k, rejected.Hits())
 	})
+}
+
+// docs/security.md advises keeping the old credentials valid until every process has the new ones.
+func TestLoopOutlastsARotationOnlyWhileItsCredentialsStayValid(t *testing.T) {
+	t.Parallel()
+	for _, keepsOld := range []bool{true, false} {
+		synctest.Test(t, func(t *testing.T) {
+			const mechanism = "SCRAM-SHA-256"
+			cluster := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(1), txntest.SeedTopics(1, "orders", "bills"),
+				txntest.Superuser(mechanism, "admin", "secret"))
+			cl, err := kgo.NewClient(cluster.Opts()...)
+			require.NoError(t, err)
+			defer cl.Close()
+			alterUsers := func(deleted []kadm.DeleteSCRAM, added ...kadm.UpsertSCRAM) {
+				altered, err := kadm.NewClient(cl).AlterUserSCRAMs(t.Context(), deleted, added)
+				require.NoError(t, err)
+				require.NoError(t, altered.Error())
+			}
+			user := func(name string) kadm.UpsertSCRAM {
+				return kadm.UpsertSCRAM{User: name, Mechanism: kadm.ScramSha256, Iterations: 4096, Password: "secret"}
+			}
+			order := func() {
+				require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Topic: "orders"}).FirstErr())
+				time.Sleep(20 * time.Second) // the bubble's clock
+			}
+
+			alterUsers(nil, user("old"))
+			nc, err := netclient.New(kgo.SeedBrokers(cluster.ListenAddrs()...), kgo.Dialer(testkit.DialerOf(t, cluster.Opts())),
+				kgo.SASL(scram.Auth{User: "old", Pass: "secret"}.AsSha256Mechanism()))
+			require.NoError(t, err)
+			defer nc.Close()
+			loop, err := txnloop.New(nc, txnloop.ConsumerGroup("billing", []string{"orders"}), func(context.Context, *txnloop.Tx, []*kgo.Record) error { return nil })
+			require.NoError(t, err)
+			ctx, stop := context.WithCancel(t.Context())
+			defer stop()
+			ended := make(chan error, 1)
+			go func() { ended <- loop.Run(ctx) }()
+			order()
+
+			alterUsers(nil, user("new"))
+			if !keepsOld {
+				alterUsers([]kadm.DeleteSCRAM{{User: "old", Mechanism: kadm.ScramSha256}})
+			}
+			require.NoError(t, cluster.RestartNode(0)) // the loop needs new connections
+			order()
+			stop()
+			if keepsOld {
+				require.NoError(t, <-ended)
+				require.EqualValues(t, 2, loop.Stats().Records)
+			} else {
+				require.ErrorIs(t, <-ended, kerr.SaslAuthenticationFailed)
+			}
+		})
+	}
 }

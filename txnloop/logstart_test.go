@@ -104,3 +104,25 @@ func TestNoResetOffsetEndsRunAtADeletedGap(t *testing.T) {
 		require.EqualValues(k, 2, k.committed(0))
 	})
 }
+
+// Retention has deleted the offsets 2 to 5, and the broker finds no offset for a time, as in a compacted topic.
+// docs/reference/txnloop.md advises against such a reset offset for a compacted topic.
+func TestResetOffsetByTimeSkipsRecordsIfTheLookupFindsNothing(t *testing.T) {
+	followedAndIgnored(t, cooperative, 1, func(k *kit, isFollowed bool) {
+		var opts []kgo.Opt
+		if !isFollowed {
+			opts = append(opts, kgo.ConsumeResetOffset(kgo.NewOffset().AfterMilli(time.Now().Add(-time.Hour).UnixMilli())))
+		}
+		k.loseRecords(6)
+		p := k.process()
+		lookups := p.net.Inject(faultnet.TimeLookupsFindNothing())
+		p.run(k.consumerGroup(opts...), k.mirror)
+		k.pass(20 * time.Second)
+		if isFollowed {
+			require.Equal(k, []int{0, 1, 6, 7, 8, 9}, k.read(k.out))
+			return
+		}
+		require.Positive(k, lookups.Hits())
+		require.Equal(k, []int{0, 1}, k.read(k.out))
+	})
+}

@@ -141,3 +141,41 @@ func TestOutputTooLargeToHoldGetsItsOwnTransaction(t *testing.T) {
 		require.EqualValues(k, large, dropped.Load())
 	})
 }
+
+// docs/reference/txnloop.md advises against waiting for a promise in the handler.
+func TestHandlerThatWaitsForAPromiseNeverFinishes(t *testing.T) {
+	followedAndIgnored(t, cooperative, 1, func(k *kit, isFollowed bool) {
+		k.produce(1)
+		k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			written := make(chan struct{})
+			tx.Produce(ctx, &kgo.Record{Topic: k.out, Value: recs[0].Value}, func(*kgo.Record, error) { close(written) })
+			if !isFollowed {
+				select {
+				case <-written:
+				case <-ctx.Done():
+				}
+			}
+			return ctx.Err()
+		}, txnloop.HandlerTimeout(5*time.Second))
+		k.pass(20 * time.Second)
+		require.Equal(k, isFollowed, len(k.read(k.out)) == 1)
+	})
+}
+
+// Tx's documentation advises waiting for goroutines before the handler returns.
+func TestOutputOfAGoroutineIsCommittedOnlyIfTheHandlerWaitsForIt(t *testing.T) {
+	followedAndIgnored(t, cooperative, 1, func(k *kit, isFollowed bool) {
+		k.produce(1)
+		k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			var work sync.WaitGroup
+			work.Go(func() { assert.NoError(k, k.taking(time.Second)(ctx, tx, recs)) })
+			if isFollowed {
+				work.Wait()
+			}
+			return nil
+		})
+		k.pass(10 * time.Second)
+		require.EqualValues(k, 1, k.committed(0))
+		require.Equal(k, isFollowed, len(k.read(k.out)) == 1)
+	})
+}

@@ -1,6 +1,8 @@
 package txnloop_test
 
 import (
+	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -8,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -145,4 +148,119 @@ func TestStandstillBeginsAtTheLastRecordAndEndsAtAPause(t *testing.T) {
 		k.pass(5 * time.Second)
 		require.NoError(k, p.Status().Err)
 	})
+}
+
+// docs/reference/txnloop-failures.md advises a consumer group for long delays, and docs/runbooks.md advises against
+// restarting a share group that has a postponed record.
+func TestLongPostponementSurvivesRestartsOnlyInAConsumerGroup(t *testing.T) {
+	const delay, deliveryLimit = 3 * time.Minute, 5 // the delay outlasts six locks
+	for _, restarts := range []int{0, deliveryLimit} {
+		t.Run(fmt.Sprint(restarts, " restarts"), func(t *testing.T) {
+			on(t, bothGroups, 1, func(k *kit) {
+				k.produce(1)
+				var calls callLog
+				whenDue := oneByOne(calls.wrap(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+					if wait := time.Until(recs[0].Timestamp.Add(delay)); wait > 0 {
+						return txnloop.Postpone(wait)
+					}
+					return k.mirror(ctx, tx, recs)
+				}))
+				opts := []txnloop.Opt{txnloop.DeadLetters(k.letters)}
+				for range restarts {
+					require.Empty(k, k.read(k.letters), "the record has deliveries left")
+					before := calls.count()
+					p := k.run(whenDue, opts...)
+					k.eventually("the record is postponed", func() bool { return calls.count() > before })
+					require.NoError(k, p.stop())
+				}
+				require.Empty(k, k.read(k.out), "the record is not due yet")
+				if k.share && restarts == deliveryLimit {
+					k.finished(0)
+					return
+				}
+				if k.share {
+					opts = append(opts, txnloop.DeadLetterDropped())
+				}
+				p := k.run(whenDue, opts...)
+				k.pass(delay + time.Minute)
+				require.NoError(k, p.stop())
+				k.finished()
+			})
+		})
+	}
+}
+
+// postponeInShareGroup runs a loop for 10 s. It postpones the order "later", and bills all others.
+func postponeInShareGroup(e *bubble.Env) {
+	handle := func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+		if string(r.Value) == "later" {
+			return txnloop.Postpone(time.Hour)
+		}
+		return billInLoop(ctx, tx, r)
+	}
+	loop, err := txnloop.New(e.Client, txnloop.ShareGroup("shipping", []string{"orders"}), txnloop.Each(handle), txnloop.DeadLetters("bad-orders"))
+	require.NoError(e.T, err)
+	require.NoError(e.T, loop.Run(e.Within(10*time.Second)))
+}
+
+// The embedded cluster applies only the brokers' setting, and not the group's.
+// docs/runbooks.md advises raising share.partition.max.record.locks to buy time.
+func TestMoreRecordLocksLetMoreRecordsPassAPostponedOne(t *testing.T) {
+	t.Parallel()
+	for locks, passing := range map[string]int{"100": 99, "200": 150} {
+		t.Run(locks, func(t *testing.T) {
+			window := txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"group.share.partition.max.record.locks": locks}))
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				e.SetUpShareGroup("shipping")
+				orders := []*kgo.Record{{Topic: "orders", Value: []byte("later")}}
+				for range 150 {
+					orders = append(orders, &kgo.Record{Topic: "orders"})
+				}
+				e.Produce(orders[:100]...) // Kafka locks whole batches
+				e.Produce(orders[100:]...)
+				postponeInShareGroup(e)
+				bills, err := e.Cluster.ReadCommitted(t.Context(), "bills")
+				require.NoError(t, err)
+				require.Len(t, bills, passing)
+			}, window)
+		})
+	}
+}
+
+// The share group may lock 100 records. TestMoreRecordLocksLetMoreRecordsPassAPostponedOne shows that only 99 pass
+// if the handler postpones the order itself.
+// docs/runbooks.md advises the retry topic.
+func TestShareGroupThatMovesADelayedOrderToARetryTopicIsNotBlocked(t *testing.T) {
+	t.Parallel()
+	window := txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"group.share.partition.max.record.locks": "100"}))
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.SetUpShareGroup("shipping")
+		orders := []*kgo.Record{{Topic: "orders", Value: []byte("later")}}
+		for range 150 {
+			orders = append(orders, &kgo.Record{Topic: "orders"})
+		}
+		e.Produce(orders[:100]...)
+		e.Produce(orders[100:]...)
+		due := time.Now().Add(time.Minute)
+		handle := txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+			switch wait := time.Until(due); {
+			case string(r.Value) != "later" || wait <= 0:
+				return billInLoop(ctx, tx, r)
+			case r.Topic == "orders-retry":
+				return txnloop.Postpone(wait)
+			}
+			tx.Produce(ctx, &kgo.Record{Topic: "orders-retry", Value: r.Value}, nil)
+			return nil
+		})
+		billsAfter := func(source txnloop.Source, d time.Duration) int {
+			loop, err := txnloop.New(e.Client, source, handle)
+			require.NoError(t, err)
+			require.NoError(t, loop.Run(e.Within(d)))
+			bills, err := e.Cluster.ReadCommitted(t.Context(), "bills")
+			require.NoError(t, err)
+			return len(bills)
+		}
+		require.Equal(t, 150, billsAfter(txnloop.ShareGroup("shipping", []string{"orders"}), 10*time.Second))
+		require.Equal(t, 151, billsAfter(txnloop.ConsumerGroup("retries", []string{"orders-retry"}), time.Minute))
+	}, window, txntest.SeedTopics(1, "orders-retry"))
 }

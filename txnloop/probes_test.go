@@ -133,3 +133,41 @@ func TestOneSuccessJustifiesOneDeadLetter(t *testing.T) {
 		})
 	}
 }
+
+// The handler stores the highest offset that it has applied. Offset 0 fails until a later record has been tried, or for 30 s.
+// docs/txnloop.md advises these safeguards.
+func TestHandlerThatStoresItsOffsetLosesNoRecordToAProbe(t *testing.T) {
+	for name, c := range map[string]struct {
+		checksProbe bool
+		failure     error
+		want        []int
+	}{
+		"no safeguard": {failure: errBad, want: []int{2}},
+		"IsProbe":      {checksProbe: true, failure: errBad, want: []int{0, 1, 2}},
+		"Retriable":    {failure: txnloop.Retriable(errBad), want: []int{0, 1, 2}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{cooperative}, 1, func(k *kit) {
+				k.produce(3)
+				applied := int64(-1)
+				recoversAt := time.Now().Add(30 * time.Second)
+				k.run(txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+					switch {
+					case r.Offset <= applied:
+						return nil
+					case r.Offset == 0 && time.Now().Before(recoversAt):
+						return c.failure
+					case c.checksProbe && tx.IsProbe():
+						recoversAt = time.Now()
+					default:
+						recoversAt = time.Now()
+						applied = r.Offset
+					}
+					return k.mirror(ctx, tx, []*kgo.Record{r})
+				}), txnloop.RetryFor(10*time.Second))
+				k.eventually("the offset is at the end", func() bool { return k.committed(0) == 3 })
+				require.Equal(k, c.want, k.read(k.out))
+			})
+		})
+	}
+}

@@ -1,14 +1,20 @@
 package txnloop_test
 
 import (
+	"context"
+	"crypto/rand"
 	"fmt"
+	"sync"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // producePadded writes the next n numbers as records of 1 kB, in batches of 16 kB.
@@ -50,4 +56,41 @@ func TestFetchQuotaDropsNoRecords(t *testing.T) {
 			})
 		})
 	}
+}
+
+// Three members share a partition that gets one transaction of ten orders per second.
+// docs/reference/claim-log.md advises this quota.
+func TestSearchForDroppedRecordsNeedsAQuotaOfThreeTimesTheInput(t *testing.T) {
+	t.Parallel()
+	const seconds, orders, size = 90, 10, 2000
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.SetUpShareGroup("shared-billing")
+		e.Cluster.SetFetchQuota("biller", orders*size*bubble.IfFollowed(isFollowed, 30, 15)/10)
+		nc, err := e.Cluster.NewClient(kgo.ClientID("biller"))
+		require.NoError(t, err)
+		defer nc.Close()
+		loop, err := txnloop.New(nc, txnloop.ShareGroup("shared-billing", []string{"orders"}),
+			func(context.Context, *txnloop.Tx, []*kgo.Record) error { return nil },
+			txnloop.Members(3), txnloop.DeadLetters("bad-orders"), txnloop.DeadLetterDropped())
+		require.NoError(t, err)
+		var running sync.WaitGroup
+		defer running.Wait()
+		ctx, stop := context.WithCancel(t.Context())
+		defer stop()
+		running.Go(func() { assert.NoError(t, loop.Run(ctx)) })
+
+		upstream := e.Initialized("upstream")
+		for range seconds {
+			p := e.Begin(upstream)
+			for range orders {
+				value := make([]byte, size)
+				_, _ = rand.Read(value) // never fails
+				p.Produce(ctx, &kgo.Record{Value: value}, nil)
+			}
+			require.NoError(t, upstream.Commit(ctx))
+			time.Sleep(time.Second) // the bubble's clock
+		}
+		behind := seconds*orders - loop.Stats().Records
+		require.Equal(t, isFollowed, behind <= orders, "the group is %d orders behind", behind)
+	}, txntest.NumBrokers(1)) // each broker enforces the quota separately
 }

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"slices"
+	"strconv"
+	"strings"
 	"testing"
 	"time"
 
@@ -96,4 +98,47 @@ func TestRejectedDeadLetterTakesNoLastDeliveriesWithIt(t *testing.T) {
 		require.ErrorContains(k, errs[1], `offset 2 of partition 0 of topic "in"`)
 		require.Equal(k, []int{0, 1, 3, 4}, slices.Sorted(slices.Values(k.read(k.letters))))
 	})
+}
+
+// The record nearly fills the input's limit, and its handler panics with a long message.
+// docs/reference/txnloop-failures.md advises a limit that is 64 KiB above the input's.
+func TestDeadLetterOfTheLargestRecordNeedsRoomForItsHeaders(t *testing.T) {
+	const (
+		inputLimit = 100_000
+		withRoom   = inputLimit + 64<<10
+	)
+	for name, c := range map[string]struct {
+		topicLimit  int
+		clientLimit int32
+		fits        bool
+	}{
+		"topic with room":            {topicLimit: withRoom, fits: true},
+		"topic and client with room": {topicLimit: withRoom, clientLimit: withRoom, fits: true},
+		"topic only just higher":     {topicLimit: inputLimit + 1000},
+		"client like the input's":    {topicLimit: withRoom, clientLimit: inputLimit},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{cooperative}, 1, func(k *kit) {
+				k.lettersWith("max.message.bytes", strconv.Itoa(c.topicLimit))
+				require.NoError(k, k.raw.ProduceSync(k.Context(), &kgo.Record{Topic: k.in, Value: make([]byte, inputLimit-100)}).FirstErr())
+				k.sent++
+				k.produce(1)
+				opts := []txnloop.Opt{txnloop.DeadLetters(k.letters), txnloop.RetryFor(time.Second), uncompressed}
+				if c.clientLimit > 0 {
+					opts = append(opts, txnloop.ProducerOpts(kgo.ProducerBatchMaxBytes(c.clientLimit)))
+				}
+				p := k.run(oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+					if recs[0].Offset == 0 {
+						panic(strings.Repeat("x", 100_000))
+					}
+					return k.mirror(ctx, tx, recs)
+				}), opts...)
+				if c.fits {
+					k.finished(0)
+					return
+				}
+				require.ErrorIs(k, p.wait(), kerr.MessageTooLarge)
+			})
+		})
+	}
 }

@@ -198,3 +198,55 @@ func TestDeletedTopicDoesNotBlockTheOthers(t *testing.T) {
 		k.finished()
 	})
 }
+
+// killInTransaction starts a process, and cuts it off while its transaction is open.
+func (k *kit) killInTransaction(in txnloop.Source, opts ...txnloop.Opt) {
+	k.Helper()
+	killed := k.process().run(in, k.mirror, append(opts, txnloop.StopTimeout(0))...)
+	killed.awaitPartitions(k.partitions)
+	commit := killed.inject(kmsg.EndTxn, faultnet.CutBefore, faultnet.Forever, 0)
+	k.produce(3)
+	require.NoError(k, commit.WaitHits(k.Context(), 1))
+	killed.net.DownAll()
+	killed.cancel()
+	require.Len(k, k.ids("Ongoing"), 1)
+}
+
+// docs/reference/txnloop.md advises a short session timeout unless the instance IDs are stable.
+func TestShortSessionOrStableInstanceIDSpeedsUpATakeover(t *testing.T) {
+	short, pod0, pod1 := kgo.SessionTimeout(10*time.Second), kgo.InstanceID("pod-0"), kgo.InstanceID("pod-1")
+	for name, c := range map[string]struct {
+		killed, successor []kgo.Opt
+		least, most       time.Duration
+	}{
+		"default":                            {least: 35 * time.Second, most: 48 * time.Second},
+		"SessionTimeout":                     {killed: []kgo.Opt{short}, successor: []kgo.Opt{short}, most: 13 * time.Second},
+		"InstanceID":                         {killed: []kgo.Opt{pod0}, successor: []kgo.Opt{pod0}, most: 3 * time.Second},
+		"another InstanceID":                 {killed: []kgo.Opt{pod0}, successor: []kgo.Opt{pod1}, least: 35 * time.Second, most: 48 * time.Second},
+		"another InstanceID, SessionTimeout": {killed: []kgo.Opt{pod0, short}, successor: []kgo.Opt{pod1, short}, most: 13 * time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{cooperative}, 1, func(k *kit) {
+				k.killInTransaction(txnloop.ConsumerGroup(k.group, []string{k.in}, c.killed...))
+				killedAt := time.Now()
+				k.process().run(txnloop.ConsumerGroup(k.group, []string{k.in}, c.successor...), k.mirror)
+				k.finished()
+				require.WithinRange(k, time.Now(), killedAt.Add(c.least), killedAt.Add(c.most))
+			})
+		})
+	}
+}
+
+// TransactionalIDs' documentation requires the same prefix in every process.
+func TestSuccessorNeedsTheSamePrefixToAbortAnOpenTransaction(t *testing.T) {
+	followedAndIgnored(t, cooperative, 1, func(k *kit, isFollowed bool) {
+		k.killInTransaction(k.source(), txnloop.TransactionalIDs("shop."), txnloop.HandlerTimeout(5*time.Minute))
+		prefix := "other."
+		if isFollowed {
+			prefix = "shop."
+		}
+		k.run(k.mirror, txnloop.TransactionalIDs(prefix))
+		k.pass(30 * time.Second)
+		require.Equal(k, isFollowed, len(k.read(k.out)) == 3)
+	})
+}

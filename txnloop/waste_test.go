@@ -11,6 +11,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -184,5 +186,59 @@ func TestOtherKeysDoNotRunAwayFromASlowOne(t *testing.T) {
 		}), txnloop.Concurrency(32))
 		p.awaitRecords(50)
 		require.Less(k, log.count(), 600)
+	})
+}
+
+// A record takes 50 ms, so a full call takes 25 s, and outlasts the default StopTimeout.
+// docs/reference/txnloop.md advises a lower MaxRecords, or Concurrency.
+func TestSmallerCallsOfASlowHandlerAreNotRepeatedAfterAStop(t *testing.T) {
+	for name, c := range map[string]struct {
+		opts       []txnloop.Opt
+		isRepeated bool
+	}{
+		"full calls":  {isRepeated: true},
+		"MaxRecords":  {opts: []txnloop.Opt{txnloop.MaxRecords(100)}},
+		"Concurrency": {opts: []txnloop.Opt{txnloop.Concurrency(2)}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{cooperative}, 1, func(k *kit) {
+				k.produce(500)
+				var handled atomic.Int64
+				p := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+					for range recs {
+						if ctx.Err() != nil {
+							return ctx.Err()
+						}
+						k.pass(50 * time.Millisecond)
+						handled.Add(1)
+					}
+					return k.mirror(ctx, tx, recs)
+				}, c.opts...)
+				k.eventually("the handler has begun", func() bool { return handled.Load() > 0 })
+				require.NoError(k, p.stop())
+				require.Equal(k, c.isRepeated, k.committed(0) < handled.Load())
+			})
+		})
+	}
+}
+
+// docs/releases/1baca300.md advises CommitPastGaps for this case.
+func TestShutdownInALongRunOfOneKeyRepeatsNoCallWithCommitPastGaps(t *testing.T) {
+	t.Parallel()
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.WriteKeyed("orders", "tea", append(slices.Repeat([]string{"hot"}, 30), "other")...)
+		var calls atomic.Int32
+		handle := txnloop.Each(func(ctx context.Context, _ *txnloop.Tx, r *kgo.Record) error {
+			if string(r.Key) == "other" {
+				calls.Add(1)
+			}
+			wait.Sleep(ctx, time.Second)
+			return ctx.Err()
+		})
+		opts := append(bubble.IfFollowed(isFollowed, []txnloop.Opt{txnloop.CommitPastGaps()}, nil), txnloop.Concurrency(4))
+		runOnOrdersFor(e, 8*time.Second, handle, opts...)
+		require.EqualValues(t, 1, calls.Load())
+		runOnOrdersFor(e, time.Minute, handle, opts...)
+		require.EqualValues(t, bubble.IfFollowed(isFollowed, 1, 2), calls.Load())
 	})
 }
