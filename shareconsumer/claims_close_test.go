@@ -4,8 +4,11 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
@@ -31,4 +34,29 @@ func TestRecordsCommittedAfterCloseAreRepeatedInANewGeneration(t *testing.T) {
 		again := p.poll(p.consumer(p.opts...), 2)
 		require.Equal(p, map[string]int{"a": 1, "b": 1}, values(again))
 	})
+}
+
+// docs/reference/share-groups.md advises leaving the broker's dead letters off for a group with a claim log.
+func TestBrokerDeadLettersARecordThatAClaimHasCommitted(t *testing.T) {
+	g := newRealShareGroup(t, kafkatest.BrokerDeadLetters)
+	letters := "dlq." + g.topic
+	_, err := kadm.NewClient(g.nc.KgoClient()).CreateTopic(g.ctx, 1, -1, map[string]*string{"errors.deadletterqueue.group.enable": new("true")}, letters)
+	require.NoError(t, err)
+	require.NoError(t, shareconsumer.SetGroupConfig(g.ctx, g.nc, g.name, map[string]string{
+		"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed", "share.delivery.count.limit": "2",
+		"share.record.lock.duration.ms":     "5000",
+		"errors.deadletterqueue.topic.name": letters, "errors.deadletterqueue.copy.record.enable": "true",
+	}))
+	consumer := g.newMember()
+	g.pollOrder(consumer).Ack(kgo.AckRelease)
+	session := g.beginWith(consumer)
+	require.NoError(t, consumer.Close(g.ctx)) // like a crash, this leaves the committed order unacknowledged
+	require.NoError(t, session.Commit(g.ctx))
+
+	reader, err := kgo.NewClient(append(g.cluster.Opts(), kgo.ConsumeTopics(letters))...)
+	require.NoError(t, err)
+	defer reader.Close()
+	fetches := reader.PollFetches(g.ctx)
+	require.NoError(t, fetches.Err())
+	require.Equal(t, "tea", string(fetches.Records()[0].Value))
 }

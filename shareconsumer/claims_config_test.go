@@ -1,6 +1,7 @@
 package shareconsumer_test
 
 import (
+	"context"
 	"testing"
 	"time"
 
@@ -9,7 +10,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -144,5 +147,39 @@ func TestMembersOfTwoKindsAreRejected(t *testing.T) {
 		require.ErrorIs(k, err, shareconsumer.ErrClaimLogConfig)
 		require.NoError(k, c.Close(k.Ctx()))
 		k.poll(plain, 1)
+	})
+}
+
+// The old member has no claim log: it commits its output first, and acknowledges afterward.
+// docs/releases/57f2f29.md advises stopping all members first.
+func TestClaimLogIsAdoptedWithoutDuplicatesOnceTheOldMembersHaveStopped(t *testing.T) {
+	t.Parallel()
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		settings := map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+		require.NoError(t, shareconsumer.SetGroupConfig(t.Context(), e.Client, "shared-billing", settings))
+		e.Write("tea")
+		old, err := shareconsumer.New(e.Client, "shared-billing", shareconsumer.Topics("orders"))
+		require.NoError(t, err)
+		defer func() { _ = old.Close(t.Context()) }() // may report the lost lock
+		batch, err := old.Poll(e.Within(time.Minute), 1)
+		require.NoError(t, err)
+		session := e.Initialized("old")
+		e.Begin(session).Produce(t.Context(), &kgo.Record{Topic: "bills", Value: batch.Records[0].Value}, nil)
+		require.NoError(t, session.Commit(t.Context()))
+		if isFollowed {
+			batch.Records[0].Ack(kgo.AckAccept)
+			require.NoError(t, old.Close(t.Context()))
+		}
+
+		require.NoError(t, shareconsumer.CreateClaimLog(t.Context(), e.Client, "ktxn-claims", nil))
+		time.Sleep(time.Minute) // the bubble's clock
+		source := txnloop.ShareGroup("shared-billing", []string{"orders"}, shareconsumer.ClaimLog("ktxn-claims"))
+		loop, err := txnloop.New(e.Client, source, txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+			tx.Produce(ctx, &kgo.Record{Topic: "bills", Value: r.Value}, nil)
+			return nil
+		}))
+		require.NoError(t, err)
+		require.NoError(t, loop.Run(e.Within(10*time.Second)))
+		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"tea"}, []string{"tea", "tea"})...)
 	})
 }

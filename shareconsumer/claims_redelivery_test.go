@@ -2,12 +2,16 @@ package shareconsumer_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnsession"
 )
 
 // A member loses its locks, and gets the same records again. A transaction with both copies would
@@ -28,5 +32,54 @@ func TestTransactionTakesARecordOnce(t *testing.T) {
 		k.stage(c, s, again...)
 		require.ErrorIs(k, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...), shareconsumer.ErrDuplicate)
 		require.NoError(k, s.Commit(k.Ctx()))
+	})
+}
+
+// docs/reference/errors.md advises aborting after ErrDuplicate, and polling again.
+func TestPollAfterADuplicateReturnsTheRemainingRecords(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		ctx := e.Within(time.Minute)
+		e.SetUpShareGroup("shared-billing")
+		e.Write("tea", "cake")
+		newMember := func() *shareconsumer.Consumer {
+			consumer, err := shareconsumer.New(e.Client, "shared-billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
+			require.NoError(t, err)
+			t.Cleanup(func() { _ = consumer.Close(ctx) }) // may report a lost lock
+			return consumer
+		}
+		billNext := func(consumer *shareconsumer.Consumer, session *txnsession.Session, n int) error {
+			batch, err := consumer.Poll(ctx, n)
+			for err == nil && len(batch.Records) == 0 { // it has only skipped records
+				batch, err = consumer.Poll(ctx, n)
+			}
+			require.NoError(t, err)
+			bills := e.Begin(session)
+			if err := consumer.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch.Records...)...); err != nil {
+				return err
+			}
+			for _, order := range batch.Records {
+				bills.Produce(ctx, &kgo.Record{Topic: "bills", Value: order.Value}, nil)
+			}
+			return nil
+		}
+		slow, slowSession := newMember(), e.Initialized("slow")
+		require.NoError(t, billNext(slow, slowSession, 2))
+		e.Cluster.LoseShareState("shared-billing")
+		quick, quickSession := newMember(), e.Initialized("quick")
+		require.NoError(t, billNext(quick, quickSession, 1))
+		require.NoError(t, quickSession.Commit(ctx))
+		require.NoError(t, quick.Close(ctx))
+
+		require.ErrorIs(t, slowSession.Commit(ctx), shareconsumer.ErrDuplicate)
+		require.NoError(t, slowSession.Abort(ctx))
+		// Poll returns the cake with its old lock, and starts a fetch that can replace that lock at any moment.
+		if err := billNext(slow, slowSession, 2); err != nil {
+			require.ErrorIs(t, err, shareconsumer.ErrNotHeld)
+			require.NoError(t, slowSession.Abort(ctx))
+			require.NoError(t, billNext(slow, slowSession, 2))
+		}
+		require.NoError(t, slowSession.Commit(ctx))
+		e.RequireCommitted("bills", "tea", "cake")
 	})
 }

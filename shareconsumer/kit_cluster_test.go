@@ -3,6 +3,7 @@ package shareconsumer_test
 import (
 	"flag"
 	"fmt"
+	"log/slog"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -22,6 +23,7 @@ func TestMain(m *testing.M) {
 	if parallel := flag.Lookup("test.parallel"); parallel.Value.String() == parallel.DefValue {
 		_ = parallel.Value.Set("6")
 	}
+	slog.SetDefault(slog.New(slog.DiscardHandler)) // the failures that tests cause would bury a test's own
 	goleak.VerifyTestMain(kafkatest.Main(m))
 }
 

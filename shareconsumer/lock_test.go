@@ -1,6 +1,7 @@
 package shareconsumer_test
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strconv"
@@ -12,7 +13,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
@@ -191,4 +195,105 @@ func TestDeliveryCountOverMembers(t *testing.T) {
 			require.EqualValues(k, 4, r.DeliveryCount(), string(r.Value))
 		}
 	})
+}
+
+// docs/runbooks.md advises these settings for a consumer that loses its locks.
+func TestLocksOutlastSlowWorkIfTheyAreLongerFewerOrRenewed(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		lockMillis string
+		opts       []shareconsumer.Opt
+		losesLocks bool
+	}{
+		"defaults":      {"30000", nil, true},
+		"longer locks":  {"60000", nil, false},
+		"fewer records": {"30000", []shareconsumer.Opt{shareconsumer.MaxRecords(1)}, false},
+		"AutoRenew":     {"30000", []shareconsumer.Opt{shareconsumer.AutoRenew()}, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				e.SetUpShareGroup("shipping")
+				lock := map[string]string{"share.record.lock.duration.ms": c.lockMillis}
+				require.NoError(t, shareconsumer.SetGroupConfig(t.Context(), e.Client, "shipping", lock))
+				for range 4 {
+					e.Produce(&kgo.Record{Topic: "orders"})
+				}
+				consumer, err := shareconsumer.New(e.Client, "shipping", append(c.opts, shareconsumer.Topics("orders"))...)
+				require.NoError(t, err)
+				isRedelivered := false
+				for r, err := range consumer.Records(e.Within(90 * time.Second)) {
+					if err != nil {
+						continue
+					}
+					isRedelivered = isRedelivered || r.DeliveryCount() > 1
+					time.Sleep(11 * time.Second) // the bubble's clock
+					r.Ack(kgo.AckAccept)
+				}
+				_ = consumer.Close(t.Context()) // it may report the lost locks
+				require.Equal(t, c.losesLocks, isRedelivered)
+			})
+		})
+	}
+}
+
+// Each order takes 100 ms, so 20 fit into a lock. This release redelivers all records of a fetch together, however few
+// the next fetch requests. txntest does not model that.
+func TestSlowConsumerOnKafka41NeedsBatchesAndFetchesThatFitALock(t *testing.T) {
+	const orders = 200
+	c := kafkatest.Shared(t, kafkatest.Kafka41())
+	for name, tt := range map[string]struct {
+		batch      int
+		maxRecords int32
+		getsAll    bool
+	}{
+		"small batches and fetches": {10, 10, true},
+		"only small batches":        {10, 500, false},
+		"only small fetches":        {orders, 10, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			ctx, topic, group := t.Context(), kafkatest.Topic(t, c, 1), kafkatest.UniqueID(t)
+			nc, err := netclient.New(c.Opts()...)
+			require.NoError(t, err)
+			defer nc.Close()
+			require.NoError(t, shareconsumer.SetGroupConfig(ctx, nc, group, map[string]string{
+				"share.auto.offset.reset": "earliest", "share.record.lock.duration.ms": "2000",
+			}))
+			writer, err := kgo.NewClient(append(c.Opts(), kgo.DefaultProduceTopic(topic), kgo.ManualFlushing())...)
+			require.NoError(t, err)
+			defer writer.Close()
+			for range orders / tt.batch {
+				for range tt.batch {
+					writer.Produce(ctx, kgo.StringRecord("tea"), nil)
+				}
+				require.NoError(t, writer.Flush(ctx))
+			}
+			consumer, err := shareconsumer.New(nc, group, shareconsumer.Topics(topic), shareconsumer.MaxRecords(tt.maxRecords))
+			require.NoError(t, err)
+			defer func() { _ = consumer.Close(ctx) }() // may report lost locks
+
+			polled := pollSlowly(ctx, consumer, orders)
+			require.Positive(t, polled)
+			require.Equal(t, tt.getsAll, polled == orders, "Poll has returned %d orders", polled)
+		})
+	}
+}
+
+// pollSlowly returns how many different orders it gets before it has n, or none arrives for 20 s.
+func pollSlowly(ctx context.Context, consumer *shareconsumer.Consumer, n int) int {
+	polled := make(map[int64]bool)
+	for len(polled) < n {
+		quiet, cancel := context.WithTimeout(ctx, 20*time.Second)
+		batch, err := consumer.Poll(quiet, 1)
+		cancel()
+		if err != nil {
+			break
+		}
+		for _, r := range batch.Records {
+			polled[r.Offset] = true
+			<-time.After(100 * time.Millisecond) // the work
+			r.Ack(kgo.AckAccept)
+		}
+	}
+	return len(polled)
 }

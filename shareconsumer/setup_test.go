@@ -11,7 +11,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -99,4 +102,78 @@ func TestSetupNeedsNoParticularBroker(t *testing.T) {
 		require.NoError(k, setEarliest(k.Within(time.Hour), k, "g"))
 		require.Positive(k, silent.Hits())
 	})
+}
+
+// docs/share-groups.md shows setUpGroup.
+
+func setUpGroup(ctx context.Context, nc *netclient.Client, group string) error {
+	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
+		return err
+	}
+	return shareconsumer.SetGroupConfig(ctx, nc, group, map[string]string{
+		"share.auto.offset.reset": "earliest",       // Kafka's default skips what the topics have
+		"share.isolation.level":   "read_committed", // and delivers aborted records
+	})
+}
+
+// docs/share-groups.md advises calling setUpGroup before the first poll.
+func TestShareGroupWithoutItsSetupSkipsEarlierOrdersAndDeliversAbortedOnes(t *testing.T) {
+	t.Parallel()
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.Write("earlier")
+		if isFollowed {
+			require.NoError(t, setUpGroup(t.Context(), e.Client, "notifications"))
+		}
+		var handled []string
+		consume := func() {
+			require.NoError(t, consumeShared(e.Within(15*time.Second), e.Client, func(_ context.Context, r *shareconsumer.Record) error {
+				handled = append(handled, string(r.Value))
+				return nil
+			}))
+		}
+		consume()
+		till := e.Initialized("till")
+		e.Begin(till, "aborted")
+		require.NoError(t, till.Abort(t.Context()))
+		e.Write("later")
+		consume()
+		require.Equal(t, bubble.IfFollowed(isFollowed, []string{"earlier", "later"}, []string{"aborted", "later"}), handled)
+	})
+}
+
+func TestKafkasScriptsSetUpAndRewindAShareGroup(t *testing.T) {
+	g := newRealShareGroup(t, kafkatest.ShareGroups)
+	for _, setting := range []string{"share.auto.offset.reset=earliest", "share.isolation.level=read_committed"} {
+		g.runFrom("docs/reference/share-groups.md", "kafka-configs.sh", "NAME=VALUE", setting)
+	}
+	process := func() {
+		consumer := g.newMember()
+		require.NoError(t, g.beginWith(consumer).Commit(g.ctx))
+		require.NoError(t, consumer.Close(g.ctx))
+	}
+	process()
+
+	g.runFrom("docs/reference/claim-log.md", "kafka-share-groups.sh")
+	tooEarly := g.newMember()
+	_, err := tooEarly.Poll(g.ctx, 1)
+	require.ErrorIs(t, err, shareconsumer.ErrClaimLogConfig, "the rewind alone")
+	require.NoError(t, tooEarly.Close(g.ctx))
+
+	_, err = shareconsumer.BumpGeneration(g.ctx, g.nc, g.claimLog, g.name)
+	require.NoError(t, err)
+	process()
+}
+
+// docs/reference/share-groups.md advises raising these limits.
+func TestBrokersBoundAShareGroupsLimits(t *testing.T) {
+	g := newRealShareGroup(t, kafkatest.GroupLimits)
+	for setting, values := range map[string]struct{ highest, tooHigh string }{
+		"share.delivery.count.limit":       {"10", "11"},
+		"share.partition.max.record.locks": {"4000", "4001"},
+		"share.record.lock.duration.ms":    {"60000", "60001"},
+	} {
+		require.NoError(t, shareconsumer.SetGroupConfig(g.ctx, g.nc, g.name, map[string]string{setting: values.highest}))
+		err := shareconsumer.SetGroupConfig(g.ctx, g.nc, g.name, map[string]string{setting: values.tooHigh})
+		require.ErrorIs(t, err, kerr.InvalidConfig, setting)
+	}
 }
