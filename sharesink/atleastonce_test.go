@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -11,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -216,5 +219,27 @@ func TestRetriableRecordIsPutAgainAlone(t *testing.T) {
 		require.Equal(k, 2, tries)
 		require.Equal(k, once("out ", 0, 10), k.read(k.out))
 		k.nothingLeft()
+	})
+}
+
+// The worker loses its lock while it stores the order.
+// docs/sharesink.md advises an upsert.
+func TestSinkStoresARedeliveredOrderOnceOnlyWithAnUpsert(t *testing.T) {
+	t.Parallel()
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.Write("tea")
+		var rows []int64
+		loseLock := sync.OnceFunc(func() { e.Cluster.LoseShareState("invoices") })
+		table := &orderTable{insert: func(_ context.Context, orders ...*shareconsumer.Record) error {
+			loseLock()
+			for _, order := range orders {
+				if !isFollowed || !slices.Contains(rows, order.Offset) {
+					rows = append(rows, order.Offset)
+				}
+			}
+			return nil
+		}}
+		require.NoError(t, sinkOf(e, sharesink.Config{}, table)(e.Within(time.Minute), e.Client))
+		require.Len(t, rows, bubble.IfFollowed(isFollowed, 1, 2))
 	})
 }

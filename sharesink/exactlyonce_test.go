@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/wire"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
@@ -321,6 +322,31 @@ func TestFailedPutCostsOthersNoDelivery(t *testing.T) {
 				require.Equal(k, map[int32]bool{1: true}, deliveries, "it was always the first delivery")
 				require.Greater(k, puts, tt.times+1, "the first ten were put again")
 				k.nothingLeft()
+			})
+		})
+	}
+}
+
+// docs/sharesink.md warns that a Put and its commit must finish within TransactionTimeout.
+func TestSlowSinkNeedsALongerTransactionTimeout(t *testing.T) {
+	t.Parallel()
+	for timeout, want := range map[time.Duration][]string{0: nil, 2 * time.Minute: {"tea"}} {
+		t.Run(timeout.String(), func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				e.Write("tea")
+				cfg := exactlyOnceSink()
+				cfg.TransactionTimeout = timeout
+				sink := sinkOf(e, cfg, &task{put: func(ctx context.Context, tc sharesink.TaskContext, orders []*shareconsumer.Record) error {
+					produceInvoices(ctx, tc, orders...)
+					select {
+					case <-time.After(90 * time.Second):
+						return nil
+					case <-ctx.Done():
+						return ctx.Err()
+					}
+				}})
+				require.NoError(t, sink(e.Within(4*time.Minute), e.Client))
+				e.RequireCommitted("invoices", want...)
 			})
 		})
 	}

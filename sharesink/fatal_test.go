@@ -7,10 +7,12 @@ import (
 	"runtime"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
@@ -249,4 +251,42 @@ func TestRecordErrorOfAnotherBatchIsFatal(t *testing.T) {
 		})
 		require.ErrorContains(k, err, "not in the batch")
 	})
+}
+
+// docs/sharesink.md advises these safeguards.
+func TestSinkLosesAnOutagesRecordsOnlyWithoutAnySafeguard(t *testing.T) {
+	t.Parallel()
+	plain := func(err error) error { return err }
+	for name, c := range map[string]struct {
+		cfg               sharesink.Config
+		mark              func(error) error
+		invoices, letters []string
+	}{
+		"no safeguard":                      {mark: plain},
+		"Retriable":                         {mark: sharesink.Retriable, invoices: []string{"tea"}},
+		"RetryFatal":                        {cfg: sharesink.Config{RetryFatal: true}, mark: plain, invoices: []string{"tea"}},
+		"RetryFatal with RejectAndContinue": {cfg: sharesink.Config{RetryFatal: true, OnFatal: sharesink.RejectAndContinue}, mark: plain},
+		"DeadLetterTopic":                   {cfg: sharesink.Config{DeadLetterTopic: "bad-orders"}, mark: plain, letters: []string{"tea"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				e.Write("tea")
+				call := bubble.FailingFor(30 * time.Second)
+				sink := sinkOf(e, c.cfg, &task{put: func(ctx context.Context, tc sharesink.TaskContext, orders []*shareconsumer.Record) error {
+					if err := call(); err != nil {
+						return c.mark(err)
+					}
+					produceInvoices(ctx, tc, orders...)
+					return nil
+				}})
+				for range 2 { // the second run would get a record that the first has not finished
+					if err := sink(e.Within(time.Minute), e.Client); err != nil {
+						require.ErrorIs(t, err, bubble.ErrDown)
+					}
+				}
+				e.RequireCommitted("invoices", c.invoices...)
+				e.RequireCommitted("bad-orders", c.letters...)
+			})
+		})
+	}
 }

@@ -4,14 +4,21 @@ import (
 	"context"
 	"errors"
 	"maps"
+	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/internal/testkit/outage"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // picky has a Flush that refuses one record at a time, and then takes none, like the
@@ -176,4 +183,167 @@ func TestFlushRejectsAndPostpones(t *testing.T) {
 		require.Positive(k, fs[1].Backoff)
 		k.nothingLeft()
 	})
+}
+
+// docs/sharesink.md shows archive.
+
+type archive struct {
+	upload func(context.Context, []string) error
+	lines  []string
+}
+
+func (a *archive) Put(_ context.Context, orders []*shareconsumer.Record) error {
+	for _, order := range orders {
+		a.lines = append(a.lines, string(order.Value))
+	}
+	return nil
+}
+
+func (a *archive) Flush(ctx context.Context) error {
+	err := a.upload(ctx, a.lines)
+	a.lines = nil                   // even after an error, because Put gets the records again
+	return sharesink.Retriable(err) // nil if err is nil
+}
+
+func (*archive) Start(context.Context, sharesink.TaskContext) error { return nil }
+func (*archive) Stop(context.Context) error                         { return nil }
+
+func TestSinkFlushIsRetriedBeyondTheDeliveryLimit(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.StartAtEarliest("archive")
+		e.Write("tea", "cake")
+		var uploaded []string
+		failures := 0
+		call := bubble.FailingFor(outage.PastRetries)
+		upload := func(_ context.Context, lines []string) error {
+			if err := call(); err != nil {
+				failures++
+				return err
+			}
+			uploaded = append(uploaded, lines...)
+			return nil
+		}
+		worker, err := sharesink.New(e.Client, sharesink.Config{Group: "archive", Topics: []string{"orders"}},
+			func() sharesink.Task { return &archive{upload: upload} })
+		require.NoError(t, err)
+		require.NoError(t, worker.Run(e.Within(outage.PastRetries+time.Minute)))
+		require.GreaterOrEqual(t, failures, 7, "the delivery limit is 5")
+		require.ElementsMatch(t, []string{"tea", "cake"}, uploaded)
+	})
+}
+
+// docs/sharesink.md requires Flush of a task that buffers records.
+func TestSinkThatBuffersSurvivesAKillOnlyWithFlush(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		task     func(*archive) sharesink.Task
+		uploaded []string
+	}{
+		"with Flush":    {func(a *archive) sharesink.Task { return a }, []string{"tea"}},
+		"without Flush": {func(a *archive) sharesink.Task { return struct{ sharesink.Task }{a} }, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				e.Write("tea")
+				killed := &archive{upload: func(context.Context, []string) error { return bubble.ErrDown }}
+				sink := sinkOf(e, sharesink.Config{}, c.task(killed))
+				fetches := e.Cluster.Inject(txntest.Fault{Key: int16(kmsg.ShareFetch), Node: txntest.AnyNode, Action: txntest.Delay, Delay: time.Millisecond})
+				e.KillAt(fetches, func(ctx context.Context, nc *netclient.Client) error {
+					_ = sink(ctx, nc) // a killed process reports nothing
+					return nil
+				})
+				var uploaded []string
+				successor := &archive{upload: func(_ context.Context, lines []string) error {
+					uploaded = append(uploaded, lines...)
+					return nil
+				}}
+				require.NoError(t, sinkOf(e, sharesink.Config{}, successor)(e.Within(time.Minute), e.Client))
+				require.Equal(t, c.uploaded, uploaded)
+			})
+		})
+	}
+}
+
+// Flusher's documentation advises discarding the buffer after any error of Flush.
+func TestSinkThatKeepsItsBufferAfterAFailedFlushWritesItTwice(t *testing.T) {
+	t.Parallel()
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.Write("tea")
+		var buffer []*shareconsumer.Record
+		flushes := 0
+		buffering := &bufferingTask{task: new(task)}
+		buffering.put = func(_ context.Context, _ sharesink.TaskContext, orders []*shareconsumer.Record) error {
+			buffer = append(buffer, orders...)
+			return nil
+		}
+		buffering.flush = func(ctx context.Context, tc sharesink.TaskContext, _ []*shareconsumer.Record) error {
+			if flushes++; flushes == 1 {
+				buffer = bubble.IfFollowed(isFollowed, nil, buffer)
+				return sharesink.Retriable(bubble.ErrDown)
+			}
+			produceInvoices(ctx, tc, buffer...)
+			buffer = nil
+			return nil
+		}
+		require.NoError(t, sinkOf(e, exactlyOnceSink(), buffering)(e.Within(20*time.Second), e.Client))
+		e.RequireCommitted("invoices", bubble.IfFollowed(isFollowed, []string{"tea"}, []string{"tea", "tea"})...)
+	})
+}
+
+// Flusher's documentation has both rules.
+func TestExactlyOnceSinkMustMindItsBuffer(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		putFails, outputFails bool // once, after the order is in the buffer
+		discards, buffersOnce bool // the two rules
+		invoices              []string
+	}{
+		"Put fails":                         {putFails: true, discards: true, invoices: []string{"tea", "cake"}},
+		"Put fails, and the buffer is kept": {putFails: true, invoices: []string{"tea", "tea", "cake"}},
+		"output fails":                      {outputFails: true, discards: true, buffersOnce: true, invoices: []string{"tea", "cake"}},
+		"output fails, and offsets repeat":  {outputFails: true, discards: true, invoices: []string{"tea", "tea", "cake"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				e.Write("tea")
+				var buffer []*shareconsumer.Record
+				calls := 0
+				buffering := &bufferingTask{task: new(task)}
+				buffering.put = func(ctx context.Context, tc sharesink.TaskContext, orders []*shareconsumer.Record) error {
+					calls++
+					for _, order := range orders {
+						isBuffered := slices.ContainsFunc(buffer, func(r *shareconsumer.Record) bool { return r.Offset == order.Offset })
+						if !isBuffered || !c.buffersOnce {
+							buffer = append(buffer, order)
+						}
+					}
+					switch {
+					case calls > 1:
+					case c.outputFails:
+						e.Cluster.Inject(txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.InvalidRequiredAcks.Code})
+						failed := make(chan error, 1)
+						tc.Produce(ctx, &kgo.Record{Topic: "payments"}, func(_ *kgo.Record, err error) { failed <- err })
+						require.ErrorIs(t, <-failed, kerr.InvalidRequiredAcks)
+					case c.putFails:
+						if c.discards {
+							buffer = nil
+						}
+						return sharesink.Retriable(bubble.ErrDown)
+					}
+					return nil
+				}
+				buffering.flush = func(ctx context.Context, tc sharesink.TaskContext, _ []*shareconsumer.Record) error {
+					produceInvoices(ctx, tc, buffer...)
+					buffer = nil
+					return nil
+				}
+				cfg := exactlyOnceSink()
+				cfg.CommitInterval = 10 * time.Second
+				time.AfterFunc(5*time.Second, func() { e.Write("cake") }) // the worker notices the failed output before any Flush
+				require.NoError(t, sinkOf(e, cfg, buffering)(e.Within(30*time.Second), e.Client))
+				e.RequireCommitted("invoices", c.invoices...)
+			})
+		})
+	}
 }

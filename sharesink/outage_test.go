@@ -12,7 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/outage"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/sharesink"
 )
@@ -154,5 +156,16 @@ func TestTopicsRegex(t *testing.T) {
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 5 }, "all are taken")
 		require.NoError(k, w.stop())
 		require.Equal(k, once("", 0, 5), tk.taken)
+	})
+}
+
+func TestBrokerOutageDuringACommitLeavesOneOutput(t *testing.T) {
+	t.Parallel()
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.SetUpShareGroup("invoices")
+		e.WriteKeyed("orders", "tea", "7")
+		outage.Brokers(t, e.Cluster, kmsg.EndTxn, outage.PastTimeouts)
+		require.NoError(t, runSink(e.Within(outage.PastTimeouts+time.Minute), e.Client))
+		e.RequireCommitted("invoices", "tea")
 	})
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -321,5 +322,30 @@ func TestBatchIsRetriedIfProduceRejectsOutputThatHasAPromise(t *testing.T) {
 		k.eventually(func() bool { return puts.Load() == 2 }, "the batch is retried")
 		require.NoError(k, w.stop())
 		require.Equal(k, once("", 0, 1), k.read(k.out))
+	})
+}
+
+// docs/sharesink.md advises producing for a record only once it can no longer fail.
+func TestSinkWritesWhatWasProducedForAFailedRecord(t *testing.T) {
+	t.Parallel()
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.Write("garbage", "tea")
+		cfg := exactlyOnceSink()
+		cfg.DeadLetterTopic = "bad-orders"
+		sink := sinkOf(e, cfg, &task{put: func(ctx context.Context, tc sharesink.TaskContext, orders []*shareconsumer.Record) error {
+			bad := make(sharesink.RecordErrors)
+			for _, order := range orders {
+				if string(order.Value) == "garbage" {
+					bad[order] = errPoison
+				}
+				if bad[order] == nil || !isFollowed {
+					produceInvoices(ctx, tc, order)
+				}
+			}
+			return bad
+		}})
+		require.NoError(t, sink(e.Within(10*time.Second), e.Client))
+		e.RequireCommitted("invoices", bubble.IfFollowed(isFollowed, []string{"tea"}, []string{"garbage", "tea"})...)
+		e.RequireCommitted("bad-orders", "garbage")
 	})
 }

@@ -307,3 +307,73 @@ func TestQuietIdempotentSinkDoesNotCountAnOutageThatEndsWithANewRecord(t *testin
 		s.stop()
 	})
 }
+
+// followedAndIgnored runs a test once with a rule of "Discarding only bad records" in docs/reference/sharesink.md
+// followed, and once with that rule ignored.
+func followedAndIgnored(t *testing.T, test func(s *tolerant, isFollowed bool)) {
+	t.Helper()
+	for name, isFollowed := range map[string]bool{"followed": true, "ignored": false} {
+		t.Run(name, func(t *testing.T) {
+			withSmallWindow(t, func(s *tolerant) { test(s, isFollowed) })
+		})
+	}
+}
+
+// The disk fills before the batch's last record. The topic is quiet, so the task has no spare. It can still upsert
+// the records that it has stored.
+func TestFullDiskOfAQuietSinkDiscardsARecordUnlessItsErrorIsRetriable(t *testing.T) {
+	followedAndIgnored(t, func(s *tolerant, isFollowed bool) {
+		var hasSpace atomic.Bool
+		db := &bulkStore{isPoison: func(n int) bool { return n >= 5 && !hasSpace.Load() }}
+		s.produce(6)
+		s.start(func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			err := db.write(ctx, tc, rs)
+			if err != nil && isFollowed {
+				return sharesink.Retriable(err)
+			}
+			return err
+		})
+		s.requireAfter(10*time.Second, 5, 0)
+		time.Sleep(3 * time.Minute) // the bubble's clock
+		hasSpace.Store(true)
+		if isFollowed {
+			s.requireAfter(time.Minute, 6, 0)
+		} else {
+			s.requireAfter(time.Minute, 5, 1)
+		}
+		s.stop()
+	})
+}
+
+// The table has a primary key, and record 3 is bad.
+func TestPutThatWritesPartOfABatchHasStoredRecordsReportedAsDiscarded(t *testing.T) {
+	followedAndIgnored(t, func(s *tolerant, isFollowed bool) {
+		db := &bulkStore{isPoison: between(3, 4)}
+		s.produceInBatches(40)
+		s.start(func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			if isFollowed {
+				return db.insert(ctx, tc, rs)
+			}
+			for i := range rs {
+				if err := db.insert(ctx, tc, rs[i:i+1]); err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+		for range 24 { // a discard needs the success of another record
+			time.Sleep(10 * time.Second) // the bubble's clock
+			s.produce(1)
+		}
+		time.Sleep(10 * time.Second) // the bubble's clock
+		want := once("", 0, s.sent)
+		s.stop()
+		delete(want, "3")
+		require.Equal(s, want, db.stored)
+		if isFollowed {
+			require.Equal(s, []string{"0:3"}, discardedIn(&s.log))
+		} else {
+			require.Subset(s, discardedIn(&s.log), []string{"0:0", "0:1", "0:2", "0:3"})
+		}
+	})
+}

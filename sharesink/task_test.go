@@ -7,6 +7,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
 )
@@ -168,4 +170,27 @@ func (h *hooks) of(op string) []sharesink.Failure {
 		}
 	}
 	return fs
+}
+
+// sinkOf sets up the group "invoices", and returns a service that runs a task on it.
+func sinkOf(e *bubble.Env, cfg sharesink.Config, t sharesink.Task) bubble.Service {
+	cfg.Group, cfg.Topics = "invoices", []string{"orders"}
+	e.SetUpShareGroup(cfg.Group)
+	return func(ctx context.Context, nc *netclient.Client) error {
+		worker, err := sharesink.New(nc, cfg, only(t))
+		if err != nil {
+			return err
+		}
+		return worker.Run(ctx)
+	}
+}
+
+func exactlyOnceSink() sharesink.Config {
+	return sharesink.Config{Mode: sharesink.ExactlyOnce, TransactionalIDPrefix: "invoices-host1"}
+}
+
+func produceInvoices(ctx context.Context, tc sharesink.TaskContext, orders ...*shareconsumer.Record) {
+	for _, order := range orders {
+		tc.Produce(ctx, &kgo.Record{Topic: "invoices", Value: order.Value}, nil)
+	}
 }
