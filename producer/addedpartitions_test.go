@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/publisher"
@@ -125,7 +126,7 @@ func TestIdleWriterSendsAKeyToItsNewPartition(t *testing.T) {
 				grown, err := kadm.NewClient(raw).UpdatePartitions(t.Context(), 2, "out")
 				require.NoError(t, err)
 				require.NoError(t, grown.Error())
-				pass(4 * metadataAge)
+				bubble.Pass(4 * metadataAge)
 				for range writes {
 					require.EqualValues(t, 1, partitionOfNextWrite())
 				}
@@ -153,7 +154,7 @@ func TestCommitSaysThatAnEvictedTopicWaitsForMetadata(t *testing.T) {
 			return p.Commit(ctx)
 		}
 		require.NoError(t, write())
-		pass(4 * metadataAge)
+		bubble.Pass(4 * metadataAge)
 		cut := cluster.Inject(txntest.Fault{Key: int16(kmsg.Metadata), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
 		defer cut.Remove()
 		require.ErrorContains(t, write(), `topic "out": no broker has responded to the Metadata request`)

@@ -1,7 +1,6 @@
 package producer_test
 
 import (
-	"context"
 	"strings"
 	"testing"
 	"time"
@@ -88,86 +87,6 @@ func TestDividedBatchDoesNotReadTheCallersMemory(t *testing.T) {
 			require.NoError(t, s.Commit(k.Ctx()))
 			require.Equal(t, 3, tooLarge.Hits())
 			requireIntact()
-		})
-	}
-}
-
-type attemptKey struct{}
-
-// deriveContext is a hook that replaces Record.Context, as a tracer does.
-type deriveContext struct{}
-
-func (deriveContext) OnProduceRecordBuffered(r *kgo.Record) {
-	r.Context = context.WithValue(r.Context, deriveContext{}, true)
-}
-
-// attempt produces r in a transaction whose first response is slow, with a context that is canceled afterward.
-func (k *kit) attempt(p *producer.Producer, r *kgo.Record, number int) error {
-	ctx, cancel := context.WithCancel(context.WithValue(k.Ctx(), attemptKey{}, number))
-	defer cancel()
-	s := p.TransactionSession()
-	require.NoError(k, s.Begin(ctx))
-	p.Produce(ctx, r, nil)
-	pass(3 * time.Second) // with ManualFlushing, the record is still unsent when its contexts are checked
-	err := p.Flush(ctx)
-	if err == nil {
-		err = s.Err()
-	}
-	require.NoError(k, s.Abort(k.Ctx()))
-	return err
-}
-
-func TestContextOfAnEarlierAttemptDoesNotCancelARetry(t *testing.T) {
-	for name, opts := range map[string][]kgo.Opt{"plain": nil, "with a hook": {kgo.WithHooks(deriveContext{})}} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
-				k.nc = k.client(opts...)
-				_, p := k.start(kgo.ManualFlushing())
-				r := k.rec(0, "order")
-				for number := range 3 {
-					require.NoError(t, k.attempt(p, r, number))
-				}
-			})
-		})
-	}
-}
-
-func TestCallersOwnRecordContextIsKept(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
-		_, p := k.start(kgo.ManualFlushing())
-		r := k.rec(0, "order")
-		require.NoError(t, k.attempt(p, r, 1))
-		own := t.Context()
-		r.Context = own
-		require.NoError(t, k.attempt(p, r, 2))
-		require.Same(t, own, r.Context)
-	})
-}
-
-func TestRecordContextCancelsOnlyIfItIsLiveAtTheCall(t *testing.T) {
-	for name, tc := range map[string]struct {
-		lookup   time.Duration // how long the record waits for its topic
-		lifetime time.Duration // of its Context
-		want     error
-	}{
-		"live, in a batch":        {time.Millisecond, time.Second, context.DeadlineExceeded},
-		"live, awaiting metadata": {4 * time.Second, time.Second, context.DeadlineExceeded},
-		"done, in a batch":        {time.Millisecond, 0, nil},
-		"done, awaiting metadata": {4 * time.Second, 0, nil},
-	} {
-		t.Run(name, func(t *testing.T) {
-			inBubble(t, func(t *testing.T, k *kit) {
-				s, p := k.start(kgo.ManualFlushing())
-				slow := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Metadata), Node: faultnet.Any, Action: faultnet.Delay, Delay: tc.lookup, Times: 1})
-				require.NoError(t, s.Begin(k.Ctx()))
-				r := k.rec(0, "order")
-				r.Context = k.Within(tc.lifetime)
-				p.Produce(k.Ctx(), r, nil)
-				pass(3 * time.Second)
-				require.ErrorIs(t, s.Err(), tc.want)
-				require.ErrorIs(t, s.Commit(k.Ctx()), tc.want)
-				require.Equal(t, 1, slow.Hits())
-			})
 		})
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -72,6 +73,19 @@ func TestForProducerIsClosedWithItsSession(t *testing.T) {
 	})
 }
 
+// docs/transactions.md advises setting each record's Topic to write to several topics.
+func TestLaterCallsOfForIgnoreTheirDefaultTopic(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("orders-0")
+		e.Begin(session, "tea")
+		p, err := producer.For(session, kgo.DefaultProduceTopic("payments"))
+		require.NoError(t, err)
+		p.Produce(t.Context(), &kgo.Record{Topic: bubble.IfFollowed(isFollowed, "payments", ""), Value: []byte("250")}, nil)
+		require.NoError(t, session.Commit(t.Context()))
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", "tea 250"))
+	})
+}
+
 func forTopic(t *testing.T, s *txnsession.Session, topic string) {
 	t.Helper()
 	_, err := producer.For(s, kgo.DefaultProduceTopic(topic))
@@ -87,7 +101,7 @@ func TestForWarnsOnceOfAnotherTopic(t *testing.T) {
 			forTopic(t, s, "audit")
 			require.Len(t, log.Lines(""), 1)
 			require.Len(t, log.Lines("topic=orders ignored_topic=audit"), 1)
-			pass(10 * time.Second)
+			bubble.Pass(10 * time.Second)
 		}
 	})
 }
@@ -99,16 +113,16 @@ func TestForReadsLaterOptionsOnceInTenSecondsPerNetclient(t *testing.T) {
 		for range 100 {
 			forTopic(t, s, "orders")
 		}
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		_, err := producer.For(s, kgo.ProducerLinger(0))
 		require.NoError(t, err)
 		require.Empty(t, log.Lines(""), "no call has named another topic")
 
-		pass(9 * time.Second)
+		bubble.Pass(9 * time.Second)
 		forTopic(t, other, "orders")
 		forTopic(t, other, "audit")
 		require.Empty(t, log.Lines(""), "the options were not read")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		forTopic(t, other, "audit")
 		require.Len(t, log.Lines("topic=orders ignored_topic=audit"), 1)
 	})

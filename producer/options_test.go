@@ -2,6 +2,7 @@ package producer_test
 
 import (
 	"bytes"
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,6 +18,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -211,6 +213,33 @@ func TestBatchLimitByTopic(t *testing.T) {
 	require.ErrorIs(t, err, kerr.MessageTooLarge)
 	require.Zero(t, k.Requests(kmsg.Produce))
 	require.NoError(t, s.Abort(k.Ctx()))
+}
+
+// docs/reference/errors.md advises raising the limit that the error names.
+func TestRecordThatWasTooLargeFitsOnceTheNamedLimitIsRaised(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		value := strings.Repeat("x", 2000)
+		session := e.Initialized("orders-0")
+		produceWithLimit := func(session *txnsession.Session, limit int32) error {
+			p, err := producer.New(session, kgo.ProducerBatchMaxBytes(limit))
+			require.NoError(t, err)
+			require.NoError(t, session.Begin(t.Context()))
+			return p.ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Value: []byte(value)}).FirstErr()
+		}
+		tooLarge, ok := errors.AsType[*producer.TooLargeError](produceWithLimit(session, 1000))
+		require.True(t, ok)
+		require.Contains(t, tooLarge.Option, "ProducerBatchMaxBytes")
+		require.ErrorIs(t, session.Begin(t.Context()), txnsession.ErrState, "the transaction must be aborted first")
+
+		require.NoError(t, session.Abort(t.Context()))
+		_, err := producer.New(session, kgo.ProducerBatchMaxBytes(4000))
+		require.ErrorContains(t, err, "differs from that of another producer", "the higher limit needs a new session")
+
+		session = e.Initialized("orders-0")
+		require.NoError(t, produceWithLimit(session, 4000))
+		require.NoError(t, session.Commit(t.Context()))
+		e.RequireCommitted("orders", value)
+	})
 }
 
 // kgo calls the function while it validates its options.

@@ -3,15 +3,17 @@ package producer_test
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // logging gives k a netclient with a log.
@@ -19,11 +21,6 @@ func (k *kit) logging(opts ...kgo.Opt) *testkit.Log {
 	log := new(testkit.Log)
 	k.nc = k.client(append(opts, kgo.WithLogger(log))...)
 	return log
-}
-
-func pass(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
-	synctest.Wait()
 }
 
 // rejections are the ways to make a producer reject records while its transaction is open.
@@ -100,7 +97,7 @@ func TestDropOutsideTransactionIsLoggedEachMinute(t *testing.T) {
 		for range 90 {
 			p.Produce(k.Ctx(), k.rec(0, "dropped"), nil)
 			other.Produce(k.Ctx(), k.rec(0, "dropped"), nil)
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		require.Len(t, log.Lines("call Produce between Begin and Commit"), 2)
 
@@ -167,7 +164,7 @@ func TestRecordsOfFencedSessionAreLoggedOnlyOnceItHasReportedTheFence(t *testing
 				require.NoError(t, p.ProduceSync(k.Ctx(), k.rec(0, "first")).FirstErr())
 				require.NoError(t, k.Session(k.client(), s.TransactionalID()).Initialize(k.Ctx()))
 				p.Produce(k.Ctx(), k.rec(0, "fenced"), nil)
-				pass(5 * time.Second)
+				bubble.Pass(5 * time.Second)
 				require.Equal(t, txnsession.StateFatalError, s.State())
 
 				p.Produce(k.Ctx(), k.rec(0, "reported"), nil)
@@ -195,5 +192,58 @@ func TestBlockedPromiseIsLoggedEachMinute(t *testing.T) {
 		p.Produce(k.Ctx(), k.rec(0, "stuck"), func(*kgo.Record, error) { _ = p.Flush(k.Within(150 * time.Second)) })
 		require.NoError(t, s.Commit(t.Context()))
 		require.Len(t, log.Lines("WARN a promise has not returned"), 2)
+	})
+}
+
+// docs/releases/7562c095.md advises calling Flush before the buffer is full.
+func TestFlushBeforeAManualBufferIsFullLetsAllRecordsCommit(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("writer")
+		p, err := producer.New(session, kgo.ManualFlushing(), kgo.MaxBufferedRecords(1))
+		require.NoError(t, err)
+		require.NoError(t, session.Begin(t.Context()))
+		p.Produce(t.Context(), bubble.Order("tea"), nil)
+		if isFollowed {
+			require.NoError(t, p.Flush(t.Context()))
+		}
+		p.Produce(t.Context(), bubble.Order("cake"), nil)
+		require.ErrorIs(t, session.Commit(t.Context()), bubble.IfFollowed(isFollowed, nil, kgo.ErrMaxBuffered))
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea cake", ""))
+	})
+}
+
+// docs/transactions.md advises stopping your goroutines before Commit.
+func TestGoroutineThatOutlivesCommitLosesItsRecord(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		session := e.Initialized("orders-0")
+		p := e.Begin(session, "tea")
+		stopped := make(chan struct{})
+		go func() {
+			defer close(stopped)
+			time.Sleep(time.Second) // the bubble's clock
+			p.Produce(t.Context(), bubble.Order("cake"), nil)
+		}()
+		if isFollowed {
+			<-stopped
+		}
+		require.NoError(t, session.Commit(t.Context()))
+		<-stopped
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea cake", "tea"))
+	})
+}
+
+// docs/reference/sessions.md advises calling Flush before Commit if promises produce.
+func TestFlushBeforeCommitKeepsTheRecordsOfPromises(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		ctx := t.Context()
+		session := e.Initialized("orders-0")
+		p := e.Begin(session)
+		e.Cluster.Inject(txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Action: txntest.Delay, Delay: time.Second})
+		p.Produce(ctx, bubble.Order("tea"), func(*kgo.Record, error) { p.Produce(ctx, bubble.Order("cake"), nil) })
+		if isFollowed {
+			require.NoError(t, p.Flush(ctx))
+		}
+		require.NoError(t, session.Commit(ctx))
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea cake", "tea"))
 	})
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
@@ -87,6 +88,15 @@ func (k *kit) publisherWith(opt publisher.Opt) *publisher.Publisher {
 	require.NoError(k, pub.Initialize(k.Ctx()))
 	require.NoError(k, pub.Publish(k.Ctx(), &kgo.Record{Topic: "other"}))
 	k.cacheMetadata("t")
+	return pub
+}
+
+// openPublisher returns an initialized publisher with the prefix checkout-a.
+func openPublisher(e *bubble.Env, opts ...publisher.Opt) *publisher.Publisher {
+	pub, err := publisher.New(e.Client, "checkout-a", opts...)
+	require.NoError(e.T, err)
+	e.T.Cleanup(func() { _ = pub.Close(context.Background()) }) // fails if the test has left a commit unresolved
+	require.NoError(e.T, pub.Initialize(e.T.Context()))
 	return pub
 }
 

@@ -7,9 +7,12 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -18,8 +21,10 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
@@ -182,6 +187,61 @@ func TestRejectedRecordAndPanicFailOnlyTheirOwnCalls(t *testing.T) {
 	})
 }
 
+// repeatedSuccesses counts the calls that the publisher has written more than once, and that have succeeded.
+type repeatedSuccesses struct{ atomic.Int32 }
+
+func (r *repeatedSuccesses) OnPublisherCall(c publisher.Call) {
+	if c.Err == nil && c.Attempts > 1 {
+		r.Add(1)
+	}
+}
+
+// docs/reference/publisher.md advises both precautions.
+func TestRejectedRecordsAreKeptFromHealthyCalls(t *testing.T) {
+	uncompressed := publisher.ProducerOpts(kgo.ProducerBatchCompression(kgo.NoCompression()))
+	for name, c := range map[string]struct {
+		limit           int32
+		hasOwnPublisher bool
+		repeatsHealthy  bool
+	}{
+		"no precaution":                  {limit: 1 << 20, repeatsHealthy: true},
+		"a publisher for the bad source": {limit: 1 << 20, hasOwnPublisher: true},
+		"the topic's size limit":         {limit: 2000},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				ctx := e.Within(time.Minute)
+				_, err := kadm.NewClient(e.Client.KgoClient()).CreateTopic(ctx, 1, 1, map[string]*string{"max.message.bytes": new("2000")}, "small")
+				require.NoError(t, err)
+				var repeated repeatedSuccesses
+				nc, err := e.Cluster.NewClient(netclient.WithHooks(&repeated), kgo.WithLogger(new(testkit.Log)))
+				require.NoError(t, err)
+				t.Cleanup(nc.Close)
+				opts := []publisher.Opt{publisher.Sessions(8), uncompressed, publisher.ProducerOpts(kgo.ProducerBatchMaxBytes(c.limit))}
+				healthy := openPublisher(&bubble.Env{T: t, Cluster: e.Cluster, Client: nc}, opts...)
+				unchecked := healthy
+				if c.hasOwnPublisher {
+					unchecked, err = publisher.New(nc, "unchecked", opts...)
+					require.NoError(t, err)
+					defer unchecked.Close(ctx)
+					require.NoError(t, unchecked.Initialize(ctx))
+				}
+
+				// The first call's commit is slow, so that the others form one group behind it.
+				e.Cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.Delay, Delay: 300 * time.Millisecond})
+				var calls sync.WaitGroup
+				publishHealthy := func() { assert.NoError(t, healthy.Publish(ctx, &kgo.Record{Topic: "small"})) }
+				calls.Go(publishHealthy)
+				time.Sleep(150 * time.Millisecond) // the bubble's clock
+				calls.Go(publishHealthy)
+				require.ErrorIs(t, unchecked.Publish(ctx, &kgo.Record{Topic: "small", Value: make([]byte, 4000)}), publisher.ErrRejected)
+				calls.Wait()
+				require.Equal(t, c.repeatsHealthy, repeated.Load() > 0)
+			})
+		})
+	}
+}
+
 func TestPanicOfThePartitionerLeavesThePublisherUsable(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		pub := k.publisher(kgo.RecordPartitioner(kgo.BasicConsistentPartitioner(func(string) func(*kgo.Record, int) int {
@@ -265,5 +325,20 @@ func TestNothingReadsARecordAfterPublishHasReturned(t *testing.T) {
 		copy(reused.Value, "other")
 		responses.Remove()
 		require.Equal(k, "first", <-values)
+	})
+}
+
+func TestReusedRecordKeepsItsTimestampUnlessItIsReset(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		pub := openPublisher(e)
+		r := &kgo.Record{Topic: "orders"}
+		require.NoError(t, pub.Publish(t.Context(), r))
+		first := r.Timestamp
+		time.Sleep(time.Second) // the bubble's clock
+		require.NoError(t, pub.Publish(t.Context(), r))
+		require.Equal(t, first, r.Timestamp)
+		r.Timestamp = time.Time{}
+		require.NoError(t, pub.Publish(t.Context(), r))
+		require.True(t, r.Timestamp.After(first))
 	})
 }

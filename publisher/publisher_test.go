@@ -9,6 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/publisher"
@@ -76,6 +78,27 @@ func TestCloseFailsTheCallsThatStillWaitAfterTenSeconds(t *testing.T) {
 	})
 }
 
+// docs/transactions.md advises waiting for the request handlers before Close.
+func TestPublisherIsClosedAfterItsRequestHandlers(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		pub := openPublisher(e, publisher.Sessions(2))
+		returned := make(chan struct{})
+		var requestErr error
+		go func() {
+			defer close(returned)
+			time.Sleep(time.Second) // the bubble's clock
+			requestErr = pub.Publish(t.Context(), bubble.Order("tea"))
+		}()
+		if isFollowed {
+			<-returned
+		}
+		require.NoError(t, pub.Close(t.Context()))
+		<-returned
+		require.Equal(t, isFollowed, requestErr == nil, "%v", requestErr)
+		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", ""))
+	})
+}
+
 func TestTakeoverFencesNewAndWaitingCalls(t *testing.T) {
 	inBothVersions(t, func(k *kit) {
 		pub := k.publisher()
@@ -94,6 +117,81 @@ func TestTakeoverFencesNewAndWaitingCalls(t *testing.T) {
 		for range 32 {
 			require.NoError(k, successor.Publish(k.Ctx(), record(0, "no ID was taken back")))
 		}
+	})
+}
+
+// startReplica initializes a publisher with a client of its own, as another process would.
+func startReplica(e *bubble.Env, prefix string) (*publisher.Publisher, error) {
+	nc, err := e.Cluster.NewClient(kgo.WithLogger(new(testkit.Log)))
+	require.NoError(e.T, err)
+	e.T.Cleanup(nc.Close)
+	pub, err := publisher.New(nc, prefix)
+	require.NoError(e.T, err)
+	e.T.Cleanup(func() { _ = pub.Close(context.Background()) }) // fails if the test has fenced it
+	return pub, pub.Initialize(e.Within(time.Minute))
+}
+
+// docs/runbooks.md advises a prefix for each replica, and restarting a fenced one only once no other process has its
+// prefix.
+func TestReplicasNeedTheirOwnPrefixAndAFencedOneNeedsARestart(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		replica := func(prefix string) *publisher.Publisher {
+			pub, err := startReplica(e, prefix)
+			require.NoError(t, err)
+			return pub
+		}
+		publish := func(pub *publisher.Publisher, value string) error {
+			return pub.Publish(e.Within(time.Minute), bubble.Order(value))
+		}
+		first, other := replica("checkout-a"), replica("checkout-b")
+		require.NoError(t, publish(first, "first"))
+		require.NoError(t, publish(other, "other"))
+
+		twin := replica("checkout-a")
+		require.True(t, txnsession.IsFenced(publish(first, "fenced")))
+		require.NoError(t, publish(twin, "twin"))
+		require.NoError(t, twin.Close(t.Context()))
+		require.True(t, txnsession.IsFenced(publish(first, "fenced")), "although the other process is gone")
+
+		restarted := openPublisher(e)
+		require.NoError(t, publish(restarted, "restarted"))
+		openPublisher(e)
+		require.True(t, txnsession.IsFenced(publish(restarted, "fenced")), "a new publisher also fences one that shares its client")
+		e.RequireOrders("first other twin restarted")
+	})
+}
+
+// docs/migrating.md advises a prefix that no old process uses.
+func TestAPublisherFencesAnOldProcessUnlessItsPrefixIsNew(t *testing.T) {
+	for prefix, want := range map[string][]string{"checkout": {"new"}, "checkout-v2": {"old", "new"}} {
+		bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+			old := e.BeginWithKgo("checkout-0")
+			pub, err := publisher.New(e.Client, prefix)
+			require.NoError(t, err)
+			defer pub.Close(t.Context())
+			require.NoError(t, pub.Initialize(t.Context()))
+			require.NoError(t, pub.Publish(t.Context(), &kgo.Record{Topic: "orders", Value: []byte("new")}))
+			err = old.EndTransaction(t.Context(), kgo.TryCommit)
+			require.Equal(t, prefix == "checkout", err != nil, "%v", err)
+			e.RequireCommitted("orders", want...)
+		})
+	}
+}
+
+// docs/runbooks.md advises against a restart while a marker cannot be written. A partition below its minimum ISR
+// accepts no marker.
+func TestRestartedPublisherWaitsForAMarkerThatTheRunningOneCanIgnore(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		running, err := startReplica(e, "pod-0-")
+		require.NoError(t, err)
+		resume := e.Cluster.StallMarkers()
+		require.NoError(t, running.Publish(e.Within(time.Minute), &kgo.Record{Topic: "orders"}))
+		require.NoError(t, running.Publish(e.Within(time.Minute), &kgo.Record{Topic: "bills"}))
+		_, err = startReplica(e, "pod-0-")
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		resume()
+		_, err = startReplica(e, "pod-0-")
+		require.NoError(t, err)
 	})
 }
 

@@ -3,18 +3,23 @@ package publisher_test
 import (
 	"context"
 	"fmt"
+	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/publisher"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 func TestSessionsSetsTheIDsAndTheRunningGroups(t *testing.T) {
@@ -111,5 +116,28 @@ func TestOneSessionSortsOutManyRejectedCalls(t *testing.T) {
 		for _, call := range rejected {
 			require.ErrorIs(k, (<-call).err, publisher.ErrRejected)
 		}
+	})
+}
+
+// The doc comment of Sessions advises more of them if calls time out in the queue. Two calls of 300 KB do not fit into
+// one group, so each needs a transaction of its own.
+func TestMoreSessionsKeepLargeCallsFromTimingOutInTheQueue(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		pub := openPublisher(e, bubble.IfFollowed(isFollowed, []publisher.Opt{publisher.Sessions(128)}, nil)...)
+		e.Cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Times: -1, Action: txntest.Delay, Delay: 400 * time.Millisecond})
+		ctx := e.Within(time.Second)
+		value := make([]byte, 300_000)
+		var calls sync.WaitGroup
+		var timedOut atomic.Int32
+		for range 16 {
+			calls.Go(func() {
+				if err := pub.Publish(ctx, &kgo.Record{Topic: "orders", Value: value}); err != nil {
+					assert.ErrorContains(t, err, "queued behind")
+					timedOut.Add(1)
+				}
+			})
+		}
+		calls.Wait()
+		require.Equal(t, isFollowed, timedOut.Load() == 0, "%d calls have timed out", timedOut.Load())
 	})
 }
