@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/check"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
@@ -145,6 +147,52 @@ func TestCheckRecoversExpiredOffsets(t *testing.T) {
 
 	k.reset("out,0,0")
 	require.Contains(t, k.expect(t, exitUsage, "check", "--group", k.group, "--changelog", "log").stderr, `has offsets in ["orders" "out"]`)
+}
+
+// docs/runbooks.md and docs/reference/command.md advise these resets.
+func TestKafkasToolResetsATablesOffsetsAsTheManualSays(t *testing.T) {
+	c := kafkatest.Shared(t, kafkatest.Latest())
+	k := newTableKit(newHangKit(t, c.Seeds(), c.Opts(), kafkatest.UniqueID(t)), kafkatest.UniqueID(t), kafkatest.Topic(t, c, 1))
+	k.process("aba")
+	require.NoError(t, readback.AwaitMarkers(t.Context(), k.opts, k.topic))
+	requireOffset := func(want int64, why string) {
+		offset, err := readback.GroupOffset(t.Context(), k.client(), k.group, k.input)
+		require.NoError(t, err)
+		require.Equal(t, want, offset, why)
+	}
+	requireOffset(3, "the loop's commit is complete")
+	runbookReset := func(to string) {
+		k.runTool("", k.toolCommandIn("runbooks.md", "kafka-consumer-groups.sh", "billing", k.group, "orders:3", k.input+":0", "--to-offset 1200", to))
+	}
+	pasteFix := func() {
+		fix := k.examine(exitFound)["offsets of group "+k.group].Command
+		writeFile, reset, _ := strings.Cut(fix, " && ")
+		shell := exec.Command("sh", "-c", writeFile)
+		shell.Dir = t.TempDir()
+		require.NoError(t, shell.Run())
+		k.runTool(shell.Dir, reset)
+	}
+
+	runbookReset("--to-offset 1")
+	pasteFix()
+	k.examine(exitOK)
+	k.process("a")
+	require.NoError(t, readback.AwaitMarkers(t.Context(), k.opts, k.topic))
+	require.Equal(t, "3", k.visible(0)[len(k.visible(0))-1], "the count of a")
+	requireOffset(4, "the loop's commit is complete")
+
+	for _, to := range []string{"--to-offset 1200", "--to-latest"} {
+		k.reset(k.input + ",0,0")
+		runbookReset(to)
+		requireOffset(4, "the end of the input")
+	}
+
+	require.NoError(t, k.client().ProduceSync(t.Context(), &kgo.Record{Topic: k.input}).FirstErr())
+	k.purge(k.input)
+	k.reset(k.input + ",0,5")
+	pasteFix()
+	requireOffset(5, "the log's start, since retention has deleted offset 4")
+	k.examine(exitFound)
 }
 
 func TestCheckOffersNoResetForAChangedValue(t *testing.T) {

@@ -211,3 +211,13 @@ func (k *loopKit) topicNames() []string {
 	slices.Sort(names)
 	return names
 }
+
+// failuresOf runs a group's loop until it has finished n more records. It returns how many of them reached the handler
+// and were rejected.
+func (k *loopKit) failuresOf(group string, n int64) int {
+	k.Helper()
+	before := len(k.committed(k.letters))
+	_, stopAfter := k.startLoop(txnloop.ConsumerGroup(group, []string{k.input}))
+	stopAfter(n)
+	return len(k.committed(k.letters)) - before
+}

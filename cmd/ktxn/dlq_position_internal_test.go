@@ -1,9 +1,11 @@
 package main
 
 import (
+	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -31,4 +33,29 @@ func TestPositionTopicThatIsForbiddenIsNotRetried(t *testing.T) {
 	require.ErrorIs(t, replayWith(k.Ctx(), k.letters, new(replayTrap), k.opts...), kerr.PolicyViolation)
 	require.Equal(t, 1, forbidden.Hits())
 	require.Empty(t, k.replayedValues())
+}
+
+// docs/reference/command-dlq.md advises resetting both the topic and the group. TestReplayPositionOutlivesItsTopic and
+// TestReplayPositionOutlivesTheGroupsOffsets reset only one of the positions.
+func TestResettingBothPositionsReplaysTheLettersAgain(t *testing.T) {
+	for name, resetGroup := range map[string]func(k *loopKit, group string) error{
+		"deleted": func(k *loopKit, group string) error {
+			_, err := k.adm.DeleteGroup(k.Ctx(), group)
+			return err
+		},
+		"rewound": func(k *loopKit, group string) error {
+			return k.adm.CommitAllOffsets(k.Ctx(), group, kadm.Offsets{k.letters: {0: {Topic: k.letters, LeaderEpoch: -1}}})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			k := newEmbeddedLoopKit(t)
+			values := k.produceNumberedLetters(2)
+			k.replay(exitOK)
+			_, err := k.adm.DeleteTopic(k.Ctx(), replayName(k.letters))
+			require.NoError(t, err)
+			require.NoError(t, resetGroup(k, replayName(k.letters)))
+			k.replay(exitOK)
+			require.Equal(t, slices.Concat(values, values), k.replayedValues())
+		})
+	}
 }

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -44,4 +45,28 @@ func TestReassignWarnsOfAnUnknownFrom(t *testing.T) {
 	blue, green := k.strand("a")
 	require.Contains(t, k.requireAgain(0, green, "--from", "bleu"), "group bleu is not known to read any topic")
 	require.NotContains(t, k.requireAgain(1, green, "--from", blue), "is not known")
+}
+
+// docs/reference/command-dlq.md advises always passing --from. The real predecessor has left no letters.
+func TestReassignWithoutFromTakesTheLettersOfAStoppedService(t *testing.T) {
+	k := newEmbeddedLoopKit(t)
+	nightly, green := k.strand("of the nightly job")
+	k.requireAgain(0, green, "--from", k.replayReader("billing", k.input))
+	k.requireAgain(1, green)
+	require.Equal(t, []string{"of the nightly job for " + nightly, "of the nightly job for " + green}, k.replayedTags(k.input))
+}
+
+// docs/command.md advises --reassign after a group is replaced, and never starting the old group again.
+func TestReplacedGroupGetsItsLettersOnlyWithReassign(t *testing.T) {
+	t.Parallel()
+	k := newEmbeddedLoopKit(t)
+	k.produce(k.order(0, "ann", "bad order"))
+	require.Equal(t, 1, k.failuresOf("billing", 1))
+	k.catchUp("billing-v2")
+	k.replay(exitOK)
+	require.Zero(t, k.failuresOf("billing-v2", 1), "the copy is tagged for billing")
+
+	k.replay(exitOK, strings.Fields("--group billing-v2 --reassign --from billing")...)
+	require.Equal(t, 1, k.failuresOf("billing-v2", 1))
+	require.Equal(t, 1, k.failuresOf("billing", 2), "the old group processes its copy too if it runs again")
 }

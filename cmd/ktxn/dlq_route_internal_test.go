@@ -1,8 +1,13 @@
 package main
 
 import (
+	"context"
+	"encoding/binary"
 	"fmt"
+	"net"
+	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -236,6 +241,44 @@ func TestReplayIntoACompactedTopicStopsForALiveWriter(t *testing.T) {
 	end(kgo.TryCommit)
 	k.replayAfterDryRun(exitOK, "its key has a newer record", "--allow-compacted")
 	require.Equal(t, []string{"old", "new"}, k.replayedValues())
+}
+
+// docs/reference/command-dlq.md advises stopping the topic's writers first.
+// TestReplayIntoACompactedTopicKeepsNewerValues has the writers stopped.
+func TestReplayIntoACompactedTopicOverwritesWhatIsWrittenAfterItsCheck(t *testing.T) {
+	k := newEmbeddedLoopKit(t)
+	k.input = k.replayTopic("table", 1, "compact")
+	old := k.order(0, "ann", "old")
+	k.produce(old)
+	k.produceLettersOf("billing", old)
+	trap := &replayTrap{opts: replayOptions{allowCompacted: true}}
+	writer := &beforeFirstProduce{do: func() { k.produce(k.order(0, "ann", "new")) }}
+	require.NoError(t, replayWith(k.Ctx(), k.letters, trap, append(slices.Clip(k.opts), kgo.Dialer(writer.dial))...))
+	require.Equal(t, []string{"old", "new", "old"}, k.replayedValues())
+}
+
+// beforeFirstProduce is a dialer that calls do before any of its connections sends a Produce request.
+type beforeFirstProduce struct {
+	do   func()
+	once sync.Once
+}
+
+func (b *beforeFirstProduce) dial(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := new(net.Dialer).DialContext(ctx, network, address)
+	return produceWatcher{conn, b}, err
+}
+
+type produceWatcher struct {
+	net.Conn
+	owner *beforeFirstProduce
+}
+
+// Write gets one whole request, whose API key follows its size.
+func (w produceWatcher) Write(request []byte) (int, error) {
+	if kmsg.Key(binary.BigEndian.Uint16(request[4:])) == kmsg.Produce {
+		w.owner.once.Do(w.owner.do)
+	}
+	return w.Conn.Write(request)
 }
 
 func TestReplayOffersToPartitionByKeyAfterTheSourceHasGrown(t *testing.T) {

@@ -15,6 +15,8 @@ import (
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/hanging"
 	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -195,6 +197,23 @@ func TestHangingExaminesTheTopicsAndOffsetsOfAGroup(t *testing.T) {
 	k.topic = "out"
 	k.begin(k.writer("upstream"), "open", 2)
 	require.Equal(t, "upstream", k.finding("--group", "billing", "--older-than", "0").TransactionalID)
+}
+
+// docs/reference/metrics.md advises hanging --group for a blocked share group.
+func TestHangingFindsTheTransactionThatBlocksAShareGroup(t *testing.T) {
+	t.Parallel()
+	k := newEmbeddedLoopKit(t)
+	k.ktxn(exitOK, "claims", "create")
+	require.NoError(t, shareconsumer.SetGroupConfig(k.Ctx(), k.Client(), "shipping", map[string]string{
+		"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed",
+	}))
+	k.produce(k.order(0, "ann", "before"))
+	end := k.begin("upstream", k.order(0, "ann", "open"))
+	loop, stopAfter := k.startLoop(txnloop.ShareGroup("shipping", []string{k.input}))
+	k.awaitLoop(loop, 1)
+	require.Contains(t, k.ktxn(exitFound, "hanging", "--group", "shipping", "--older-than", "0").stdout, `Transactional ID "upstream"`)
+	end(kgo.TryCommit)
+	stopAfter(2)
 }
 
 // requireUnidentified requires that an open transaction in partition 0 is not taken for an orphan.

@@ -5,6 +5,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -257,4 +258,24 @@ func newSecuredOperator(t *testing.T, c *kafkatest.Cluster) securedUser {
 	u.allow(kmsg.ACLResourceTypeTransactionalId, "*", kmsg.ACLOperationDescribe)
 	u.allow(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationAlter, kmsg.ACLOperationClusterAction) // the latter for older brokers
 	return u
+}
+
+// toolCommandIn returns the first command for one of Kafka's tools on a page, for the kit's cluster. replacements are
+// pairs of an example's text and this test's.
+func (k *hangKit) toolCommandIn(page, script string, replacements ...string) string {
+	k.t.Helper()
+	text, err := os.ReadFile("../../docs/" + page)
+	require.NoError(k.t, err)
+	command := regexp.MustCompile(regexp.QuoteMeta(script) + ` --bootstrap-server HOST:9092 .*`).FindString(string(text))
+	require.NotEmpty(k.t, command)
+	return strings.NewReplacer(append(replacements, "HOST:9092", k.seeds[0])...).Replace(command)
+}
+
+// runTool runs a command for one of Kafka's tools, which must have no quotes.
+func (k *hangKit) runTool(dir, command string) {
+	k.t.Helper()
+	words := strings.Fields(command)
+	out, err := kafkatest.RunBinScript(k.t.Context(), dir, words[0], words[1:]...)
+	k.t.Logf("$ %s\n%s", command, out)
+	require.NoError(k.t, err)
 }

@@ -237,6 +237,23 @@ func TestHangingWarnsOfAnEarlierTransactionWithTheSameEpoch(t *testing.T) {
 	require.Contains(t, f.Choices[0].Condition, "the earlier records")
 }
 
+// docs/reference/command-hanging.md advises finding out the outcome of both transactions first.
+func TestEndingAnOpenTransactionAlsoDecidesAnEarlierOneWithoutAMarker(t *testing.T) {
+	for outcome, want := range map[hanging.Outcome][]string{hanging.Commit: {"lost", "open"}, hanging.Abort: nil} {
+		t.Run(string(outcome), func(t *testing.T) {
+			k := embeddedHangKit(t)
+			w := k.writer("id")
+			k.lose(w, outcome == hanging.Abort) // the earlier transaction has the opposite outcome
+			k.begin(w, "open", 0)
+			f := k.finding("--older-than", "0")
+			require.Contains(t, f.Detail, "an earlier transaction")
+			k.paste(exitOK, k.choice(f, outcome))
+			k.expect(t, exitOK, "hanging", "--older-than", "0")
+			require.ElementsMatch(t, want, k.visible(0))
+		})
+	}
+}
+
 func TestRepairRejectsAnOutcomeWhileTheEvidenceIsUnreadable(t *testing.T) {
 	k := embeddedHangKit(t)
 	k.lose(k.writer("id"), kgo.TryCommit)

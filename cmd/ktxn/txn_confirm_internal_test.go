@@ -55,6 +55,15 @@ func TestCommitOfAPreparedTextDoesNotPrompt(t *testing.T) {
 	})
 }
 
+// docs/command.md advises committing only prepared transactions.
+func TestCommitOfAnUnpreparedTransactionPublishesPartOfItsWork(t *testing.T) {
+	k := embeddedTxnKit(t)
+	w := k.writer("transfers").open("debit")
+	k.ktxn(exitOK, "", "commit", savedAs(t, "open.txt", txnLines(k.describe(w.id).Prepared)))
+	require.Error(t, w.write(0, "credit"))
+	require.Equal(t, []string{"debit"}, testkit.Values(k.Committed()))
+}
+
 // Before TV2, Prepare has no witness for such a transaction either.
 func TestHangingsCommitOfOnlyOffsetsNeedsConfirmation(t *testing.T) {
 	t.Parallel()

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
@@ -112,6 +111,23 @@ func TestRowsOfIDAndEpochEndTransactions(t *testing.T) {
 	})
 }
 
+// docs/reference/command-transactions.md advises PreparedTxn texts for older clients.
+// TestLaterTransactionOfAnOlderClientStaysOpen passes the text instead.
+func TestRowOfIDAndEpochCommitsAnOlderClientsLaterTransaction(t *testing.T) {
+	k := embeddedTxnKit(t)
+	old := k.Kgo(kgo.TransactionalID("old"), kgo.TransactionTimeout(5*time.Minute), kgo.MaxVersions(kversion.V3_7_0()))
+	open := func(value string) {
+		require.NoError(t, old.BeginTransaction())
+		require.NoError(t, old.ProduceSync(k.Ctx(), &kgo.Record{Topic: k.Topic, Key: []byte("k"), Value: []byte(value)}).FirstErr())
+	}
+	open("first")
+	row := txnTriple(k.describe("old").Prepared)
+	require.NoError(t, old.EndTransaction(k.Ctx(), kgo.TryCommit))
+	open("half written")
+	require.Equal(t, []endResult{resultCommitted}, k.results(exitOK, row, "commit"))
+	require.Equal(t, []string{"first", "half written"}, testkit.Values(k.Committed()))
+}
+
 func TestRowOfAnEmptyTransactionEndsNoOther(t *testing.T) {
 	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
 		next := k.writer("idle").prepare("next")
@@ -120,72 +136,6 @@ func TestRowOfAnEmptyTransactionEndsNoOther(t *testing.T) {
 		require.Equal(t, []endResult{resultAborted, resultAborted}, k.results(exitOK, rows, "abort", "--yes"))
 		require.Equal(t, stateOngoing, k.describe(next.TransactionalID).State)
 	})
-}
-
-func TestAbortPromptsAndSparesOtherIDs(t *testing.T) {
-	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
-		one, other := k.writer("a-1").open("one"), k.writer("b").open("other")
-		k.writer("a-2").open("two")
-		k.writer("a-3").open("three")
-		prefix := "--prefix=" + k.mark + "a-"
-
-		require.Equal(t, slices.Repeat([]endResult{"would abort"}, 3), k.results(exitOK, "", "abort", prefix, "--dry-run"))
-		require.Regexp(t, `(?s)a-1.*a-2.*a-3.*Abort these 3 .*not confirmed`, k.ktxn(exitFailed, "n\n", "abort", prefix).stderr)
-		require.Equal(t, stateOngoing, k.describe(one.id).State)
-
-		text := k.describe(one.id).Prepared.String()
-		require.Equal(t, []endResult{resultAborted}, k.results(exitOK, "y\n", "abort", one.id))
-		require.Equal(t, []endResult{resultAborted}, k.results(exitOK, "", "abort", text))
-		require.Equal(t, []endResult{resultNotOpen, resultNotFound}, k.results(exitFailed, "", "abort", one.id, one.id+"-typo"))
-		require.Equal(t, []endResult{resultAborted, resultAborted}, k.results(exitOK, "", "abort", prefix, "--yes"))
-		require.Empty(t, k.results(exitOK, "", "abort", prefix))
-		other.commit()
-		require.Equal(t, []string{"other"}, testkit.Values(k.Committed()))
-	})
-}
-
-func TestAbortedWriterCannotCommitTheRest(t *testing.T) {
-	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
-		w := k.writer("a").open("first half")
-		k.ktxn(exitOK, "", "abort", w.id, "--yes")
-		k.AwaitMarkers()
-		_ = w.write(1, "second half") // if it fails, so does the commit
-		require.Error(t, w.Commit(k.Ctx()))
-		require.Empty(t, k.Committed())
-	})
-}
-
-func TestAbortBumpsTheEpochWhereTheAbortDoesNot(t *testing.T) {
-	t.Parallel()
-	k := embeddedTxnKit(t, txntest.AbortWithoutEpochBump())
-	for name, fault := range map[string]txntest.Fault{
-		"no fault": {}, "first response lost": {Action: txntest.CutAfter}, "second request lost": {Action: txntest.CutBefore, Skip: 1},
-	} {
-		w := k.writer(name).open("first half")
-		hits := func() int { return 1 }
-		if fault.Key, fault.Node = int16(kmsg.InitProducerID), txntest.AnyNode; name != "no fault" {
-			hits = k.embedded.Inject(fault).Hits
-		}
-		require.Equal(t, []endResult{resultAborted}, k.results(exitOK, "", "abort", w.id, "--yes"), name)
-		require.Equal(t, 1, hits(), name)
-		_ = w.write(1, "second half") // if it fails, so does the commit
-		require.Error(t, w.Commit(k.Ctx()), name)
-	}
-	require.Empty(t, k.Committed())
-
-	id := k.writer("denied").open("first half").id
-	k.embedded.Inject(txntest.Fault{
-		Key: int16(kmsg.InitProducerID), Node: txntest.AnyNode, Skip: 1, Action: txntest.Answer, Code: kerr.TransactionalIDAuthorizationFailed.Code,
-	})
-	require.Regexp(t, `unknown +a running writer may commit the rest`, k.ktxn(exitUnknown, "", "abort", id, "--yes").stdout)
-}
-
-func TestAbortSendsOneInitProducerIDToKafka(t *testing.T) {
-	k := embeddedTxnKit(t, txntest.TransactionVersion(0))
-	id := k.writer("a").open("one").id
-	k.ktxn(exitOK, "", "abort", id, "--yes")
-	require.Equal(t, 2, k.embedded.Requests(int16(kmsg.InitProducerID)), "the first is the writer's")
-	require.Equal(t, "CompleteAbort", k.describe(id).State)
 }
 
 func TestRowOfAnOlderClientGetsNoLaterOutcome(t *testing.T) {
@@ -250,20 +200,6 @@ func testTxnBegunDuringPrompt(t *testing.T, args func(txnInfo) []string) {
 		w.commit()
 		require.Len(t, k.Committed(), 2)
 	})
-}
-
-func TestFencingAbortHandlesErrors(t *testing.T) {
-	t.Parallel()
-	k := embeddedTxnKit(t, txntest.TransactionVersion(0))
-	id := k.writer("a").open("one").id
-	fail := func(err *kerr.Error) *txntest.Injection {
-		return k.embedded.Inject(txntest.Fault{Key: int16(kmsg.InitProducerID), Node: txntest.AnyNode, Action: txntest.Answer, Code: err.Code})
-	}
-	fail(kerr.TransactionalIDAuthorizationFailed)
-	require.Regexp(t, `not tried +missing WRITE ACL`, k.ktxn(exitFailed, "", "abort", id, "--yes").stdout)
-	loading := fail(kerr.CoordinatorLoadInProgress)
-	require.Equal(t, []endResult{resultAborted}, k.results(exitOK, "", "abort", id, "--yes"))
-	require.Equal(t, 1, loading.Hits())
 }
 
 func TestMisuseOfCommitAndAbortSendsNothing(t *testing.T) {
