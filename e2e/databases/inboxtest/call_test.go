@@ -4,12 +4,15 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"math"
 	"runtime"
 	"slices"
+	"strconv"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -103,6 +106,30 @@ func TestRejectedRecordLeavesNoMarkAndNoEffect(t *testing.T) {
 		}
 		require.Equal(k, []int{1, 2, 5, 6}, k.effects())
 		require.Equal(k, 4, k.marks())
+	})
+}
+
+// docs/databases.md advises rejecting whatever the columns cannot store.
+func TestValidatedRecordsAreRejectedInsteadOfRetried(t *testing.T) {
+	on(t, postgres, func(k *kit) {
+		k.exec("CREATE TABLE orders (customer varchar(5), cents integer)")
+		insert := func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+			_, err := tx.ExecContext(ctx, "INSERT INTO orders VALUES ($1, $2)", string(r.Key), number(r))
+			return err
+		}
+		validated := func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+			customer := string(r.Key)
+			if number(r) > math.MaxInt32 || len(customer) > 5 || strings.ContainsRune(customer, 0) || !utf8.ValidString(customer) {
+				return inbox.Reject(errBad)
+			}
+			return insert(ctx, tx, r)
+		}
+		for customer, cents := range map[string]int{"c1": math.MaxInt32 + 1, "too long": 1, "\x00": 1, "\xff": 1} {
+			r := &kgo.Record{Topic: "orders", Key: []byte(customer), Value: []byte(strconv.Itoa(cents))}
+			_, err := txnlooptest.Call(k.Context(), k.handler(insert), r)
+			require.Error(k, err, "%q", customer)
+			require.Len(k, k.call(validated, r).Rejected, 1, "%q", customer)
+		}
 	})
 }
 

@@ -3,6 +3,7 @@ package inboxtest_test
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -61,6 +62,20 @@ func TestDDLWithoutAFailureIsHarmless(t *testing.T) {
 		require.NoError(k, err)
 		require.Equal(k, upTo(8), k.effects())
 		require.Equal(k, 8, k.marks())
+	})
+}
+
+// docs/reference/inbox.md advises running DDL on another connection.
+func TestDDLOnAnotherConnectionLeavesAFailureOrdinary(t *testing.T) {
+	onMySQL(t, func(k *kit) {
+		_, err := txnlooptest.Call(k.Context(), k.warm(func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+			_, err := k.plain.ExecContext(ctx, "CREATE TABLE IF NOT EXISTS notes (n integer)")
+			return errors.Join(err, failing(errBad, 3)(ctx, tx, r))
+		}), records(upTo(8)...)...)
+		require.ErrorIs(k, err, errBad)
+		require.NotErrorIs(k, err, inbox.ErrInvalid)
+		k.call(apply, records(upTo(8)...)...)
+		require.Equal(k, upTo(8), k.effects())
 	})
 }
 

@@ -98,3 +98,22 @@ func TestStatementTimeoutBlamesARecordOnlyIfNoLockWasTheCause(t *testing.T) {
 		require.False(k, txnloop.IsRetriable(err))
 	})
 }
+
+// docs/reference/sql.md advises returning or wrapping the driver's error.
+func TestLockTimeoutIsRecognizedOnlyIfTheDriversErrorIsWrapped(t *testing.T) {
+	on(t, postgres, func(k *kit) {
+		holder, err := k.plain.BeginTx(k.Context(), nil)
+		require.NoError(k, err)
+		defer func() { _ = holder.Rollback() }() // only releases the lock
+		_, err = holder.Exec("LOCK TABLE effects")
+		require.NoError(k, err)
+		for format, want := range map[string]bool{"saving: %w": true, "saving: %v": false} {
+			_, err = txnlooptest.Call(k.Context(), k.handler(func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+				_, err := tx.ExecContext(ctx, "SET LOCAL lock_timeout = 1; "+insertEffect(r))
+				return fmt.Errorf(format, err)
+			}), records(0)...)
+			require.ErrorContains(k, err, "lock timeout")
+			require.Equal(k, want, txnloop.IsRetriable(err), format)
+		}
+	})
+}

@@ -109,3 +109,31 @@ func TestChecksAndTrimmingWorkWithPgxAndABeginThatQueries(t *testing.T) {
 		})
 	}
 }
+
+// docs/reference/inbox.md advises a KeepFor that covers both. The record took effect two days ago. The frozen process
+// is a call without a loop, which checks no floor.
+func TestKeepForMustOutlastARewindAndAFrozenProcess(t *testing.T) {
+	t.Parallel()
+	for keepFor, isEnough := range map[time.Duration]bool{24 * time.Hour: false, 72 * time.Hour: true} {
+		t.Run(keepFor.String(), func(t *testing.T) {
+			onLoop(t, sqlite, func(k *loopKit) {
+				k.configure(inbox.KeepFor(keepFor))
+				held := k.produce(1)
+				k.process(1, k.handler(apply))
+				k.ageMarksBelow(1, 48*time.Hour)
+				k.trim()
+				k.commitOffset(0, 0)
+				want := []int{0}
+				if isEnough {
+					k.process(1, k.handler(apply))
+				} else {
+					require.ErrorIs(k, k.start(k.handler(apply)).outcome(1), inbox.ErrTrimmed)
+					want = []int{0, 0}
+				}
+				require.Equal(k, []int{0}, k.effects())
+				k.call(apply, held...)
+				require.Equal(k, want, k.effects())
+			})
+		})
+	}
+}

@@ -3,6 +3,8 @@ package inboxtest_test
 import (
 	"context"
 	"database/sql"
+	"errors"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -102,6 +104,28 @@ func TestBatchAtAnyIsolationSharesASnapshot(t *testing.T) {
 		require.Positive(k, s.missed)
 		require.Zero(k, trial.Hits())
 	})
+}
+
+// docs/reference/inbox.md advises locking reads if records share a snapshot.
+func TestLockingReadsMissNothingInABatchAtAnyIsolation(t *testing.T) {
+	for _, lock := range []string{"", "FOR UPDATE", "LOCK IN SHARE MODE"} {
+		t.Run(lock, func(t *testing.T) {
+			onMySQL(t, func(k *kit) {
+				k.exec("CREATE TABLE others (n int PRIMARY KEY)")
+				missed, transactions := 0, make(map[*sql.Tx]bool)
+				k.callWith(k.warm(func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+					transactions[tx] = true
+					_, err := k.plain.ExecContext(ctx, "INSERT IGNORE INTO others VALUES (?)", number(r))
+					var seen int
+					err = errors.Join(err, tx.QueryRowContext(ctx, fmt.Sprint("SELECT count(*) FROM others WHERE n = ? ", lock), number(r)).Scan(&seen))
+					missed += 1 - seen
+					return err
+				}), records(upTo(10)...)...)
+				require.Less(k, len(transactions), 10, "no records have shared a transaction")
+				require.Equal(k, lock == "", missed > 0)
+			})
+		})
+	}
 }
 
 func TestConnectionWithAStricterLevelEndsBatches(t *testing.T) {

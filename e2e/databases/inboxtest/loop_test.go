@@ -250,6 +250,24 @@ func TestIdleTimeoutLastsForOneTransaction(t *testing.T) {
 	})
 }
 
+// IdleTimeout's doc comment advises raising it for such a function.
+func TestFunctionThatWaitsForAServiceNeedsALongerIdleTimeout(t *testing.T) {
+	on(t, postgres, func(k *kit) {
+		waiting := func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+			if _, err := k.plain.ExecContext(ctx, "SELECT pg_sleep(0.3)"); err != nil { // the other service
+				return err
+			}
+			return apply(ctx, tx, r)
+		}
+		k.configure(inbox.IdleTimeout(20 * time.Millisecond))
+		_, err := txnlooptest.Call(k.Context(), k.handler(waiting), records(0)...)
+		require.Error(k, err)
+		k.configure(inbox.IdleTimeout(time.Minute))
+		k.call(waiting, records(0)...)
+		require.Equal(k, []int{0}, k.effects())
+	})
+}
+
 func TestSlowRecordsAreCommittedInParts(t *testing.T) {
 	for name, isWrapped := range map[string]bool{"direct": false, "wrapped": true} {
 		t.Run(name, func(t *testing.T) {

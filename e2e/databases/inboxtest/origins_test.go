@@ -208,3 +208,25 @@ func TestReplayRestoreAndRewindInEveryOrder(t *testing.T) {
 		}
 	}
 }
+
+// docs/reference/inbox.md advises rejecting the original again.
+func TestOriginalOfACopyWithoutAnOriginMustBeRejectedAgain(t *testing.T) {
+	onLoop(t, sqlite, func(k *loopKit) {
+		rejectOriginal := func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+			if r.Offset == 0 {
+				return inbox.Reject(errBad)
+			}
+			return apply(ctx, tx, r)
+		}
+		original := k.produce(1)[0]
+		require.NoError(k, k.raw.ProduceSync(k.Context(), &kgo.Record{Topic: k.in, Key: original.Key, Value: original.Value}).FirstErr())
+		k.process(2, k.handler(rejectOriginal))
+
+		k.commitOffset(0, 0)
+		k.process(2, k.handler(rejectOriginal))
+		require.Equal(k, []int{0}, k.effects())
+		k.commitOffset(0, 0)
+		k.process(2, k.handler(apply))
+		require.Equal(k, []int{0, 0}, k.effects())
+	})
+}

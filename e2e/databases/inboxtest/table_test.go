@@ -9,6 +9,7 @@ import (
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/inbox"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/txnloop/txnlooptest"
 )
 
 func TestTableThatCannotTellMarksApartEndsRun(t *testing.T) {
@@ -38,4 +39,33 @@ func TestServerThatAllowsNoWriteUnderReadCommittedGetsItsDefault(t *testing.T) {
 		require.Equal(k, upTo(3), k.effects())
 		require.Positive(k, refused.Hits())
 	})
+}
+
+// docs/reference/sql.md advises partitioning only by columns of the primary key.
+func TestInboxCanBePartitionedByAColumnOfItsKey(t *testing.T) {
+	on(t, postgres, func(k *kit) {
+		k.exec("ALTER TABLE inbox RENAME TO plain", `CREATE TABLE inbox (LIKE plain INCLUDING ALL) PARTITION BY HASH ("offset")`,
+			"CREATE TABLE even PARTITION OF inbox FOR VALUES WITH (MODULUS 2, REMAINDER 0)",
+			"CREATE TABLE odd PARTITION OF inbox FOR VALUES WITH (MODULUS 2, REMAINDER 1)")
+		l := k.withCluster(1, false)
+		l.processNew(5)
+		l.commitOffset(0, 0)
+		l.process(5, k.handler(apply))
+		require.Equal(k, upTo(5), k.effects())
+	})
+}
+
+// docs/reference/inbox.md advises writing only to InnoDB tables.
+func TestOnlyAnInnoDBTableUndoesAFailedRecord(t *testing.T) {
+	for engine, want := range map[string][]int{"InnoDB": {0}, "MyISAM": {0, 0}} {
+		t.Run(engine, func(t *testing.T) {
+			onMySQL(t, func(k *kit) {
+				k.exec("ALTER TABLE effects ENGINE = " + engine)
+				_, err := txnlooptest.Call(k.Context(), k.handler(failing(errBad, 0)), records(0)...)
+				require.ErrorIs(k, err, errBad)
+				k.call(apply, records(0)...)
+				require.Equal(k, want, k.effects())
+			})
+		})
+	}
 }

@@ -3,11 +3,14 @@ package inboxtest_test
 import (
 	"context"
 	"database/sql"
+	"errors"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/inbox"
+	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop/txnlooptest"
 )
 
@@ -37,4 +40,29 @@ func TestFunctionThatSwitchesToATenantLosesNoRecord(t *testing.T) {
 			})
 		})
 	}
+}
+
+// docs/reference/sql.md advises including the schema in the table names.
+func TestTenantsShareTablesWhoseNamesIncludeTheSchema(t *testing.T) {
+	on(t, postgres, func(k *kit) {
+		qualified, unqualified := outbox.New(outbox.Postgres, outbox.Table("public.outbox")), outbox.New(outbox.Postgres)
+		require.NoError(k, qualified.Migrate(k.Context(), k.plain))
+		k.exec("CREATE SCHEMA tenant", "CREATE TABLE tenant.outbox (LIKE outbox INCLUDING ALL)", "CREATE TABLE tenant.inbox (LIKE inbox INCLUDING ALL)")
+		k.db.SetMaxOpenConns(1) // so that each transaction gets the connection with the tenant's search_path
+		asTenant := func(out *outbox.Box) handleFunc {
+			return func(ctx context.Context, tx *sql.Tx, r *kgo.Record) error {
+				_, err := tx.ExecContext(ctx, "SET search_path = tenant, public")
+				return errors.Join(err, out.Add(ctx, tx, &kgo.Record{Topic: "bills", Value: r.Value}))
+			}
+		}
+		const counts = "SELECT count(*) FROM public.outbox UNION ALL SELECT count(*) FROM tenant.outbox"
+		k.configure(inbox.Table("public.inbox"))
+		k.call(asTenant(qualified), records(0)...)
+		k.call(asTenant(qualified), records(0)...)
+		require.Equal(k, []int{1, 0}, k.ints(counts))
+
+		k.configure()
+		k.call(asTenant(unqualified), records(0)...)
+		require.Equal(k, []int{1, 1}, k.ints(counts), "the record is applied again, and no relay sees its row")
+	})
 }

@@ -57,6 +57,26 @@ func TestRewindStaysOutOfThePredecessorsWork(t *testing.T) {
 	})
 }
 
+// docs/reference/inbox.md advises against such a rewind. TestRewindStaysOutOfThePredecessorsWork shows that the
+// documented offsets are not that low.
+func TestRewindToBeforeATakeoverRepeatsThePredecessorsEffects(t *testing.T) {
+	onLoop(t, sqlite, func(k *loopKit) {
+		k.processNew(2)
+		k.group = "green"
+		k.configure()
+		k.commitOffset(0, 2)
+		k.processNew(2)
+
+		k.commitOffset(0, 2)
+		k.process(2, k.handler(apply))
+		require.Equal(k, upTo(4), k.effects())
+
+		k.commitOffset(0, 1)
+		k.process(3, k.handler(apply))
+		require.Equal(k, append(upTo(4), 1), k.effects())
+	})
+}
+
 // An origin can be in another partition than its copy, so its mark can be the only one that a restore leaves there.
 func TestOriginsMarkAloneNamesNoOffset(t *testing.T) {
 	onLoop(t, dbtest.Kinds(), func(k *loopKit) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/outbox"
@@ -29,11 +30,6 @@ func inBubble(t *testing.T, test func(*shop, *process), opts ...outbox.RelayOpt)
 		s.netOpts = []faultnet.Option{faultnet.WithDialer(testkit.DialerOf(t, s.clientOpts))}
 		test(s, s.process(opts...))
 	})
-}
-
-func pass(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
-	synctest.Wait()
 }
 
 func (p *process) countSelects() *sqlfault.Injection {
@@ -57,7 +53,7 @@ func TestNextBatchIsReadDuringTheCommit(t *testing.T) {
 		synctest.Wait()
 		require.Equal(s, 2, selects.Hits())
 		resume()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		require.Equal(s, 3+2, selects.Hits(), "only the table's end is read twice")
 		require.Equal(s, []int{largeBatch, largeBatch, largeBatch}, p.events.batchSizes())
 		s.verify()
@@ -71,7 +67,7 @@ func TestRowsAddedDuringACommitJoinTheBacklogsLastBatch(t *testing.T) {
 		synctest.Wait()
 		s.add(20)
 		resume()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		require.Equal(s, []int{largeBatch, 21}, p.events.batchSizes())
 	}, largeBatches, outbox.PollEvery(time.Hour))
 }
@@ -95,7 +91,7 @@ func TestSlowReadAheadHidesNoCommit(t *testing.T) {
 	inBubble(t, func(s *shop, p *process) {
 		s.add(2 * largeBatch)
 		resume := p.freezeAt(readAhead, false)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		require.EqualValues(s, largeBatch, p.Stats().Rows)
 		resume()
 		s.verify()
@@ -111,7 +107,7 @@ func TestFailedCommitDoesNotWaitForTheReadAhead(t *testing.T) {
 		require.Equal(s, 1, reading.Hits())
 		p.nc.Close()
 		resume()
-		pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		require.True(s, p.hasReturned())
 	}, largeBatches, unaware)
 }
@@ -165,7 +161,7 @@ func TestRowsThatWereReadAheadDoNotOvertakeARejectedOne(t *testing.T) {
 		s.send(s.recordsWithKey(s.topic, "key", 2*largeBatch)...)
 		corruptFirstRow(s)
 		p.start()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		require.Equal(s, 2*largeBatch, s.rows())
 		s.exec(`UPDATE {} SET headers = NULL`)
 		require.NoError(s, s.box.PutBack(s.Context(), s.db))
@@ -207,13 +203,13 @@ func (p *process) addAndAwaitBatch() {
 func TestSteadyRelayPollsOnceTheLastMarkersAreWritten(t *testing.T) {
 	inBubble(t, func(s *shop, p *process) {
 		p.start()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		p.addAndAwaitBatch()
 		s.add(1)
 		resume := func() {}
 		p.sql.Inject(sqlfault.Fault{Match: sqlSelectRows, OnHit: func() { resume = s.cluster.StallMarkers() }})
 		for range 3 {
-			pass(100 * time.Millisecond)
+			bubble.Pass(100 * time.Millisecond)
 			s.add(1)
 		}
 		resume()
@@ -225,10 +221,10 @@ func TestSteadyRelayPollsOnceTheLastMarkersAreWritten(t *testing.T) {
 func TestRelayDoesNotAskForTheMarkersOfASingleBatch(t *testing.T) {
 	inBubble(t, func(s *shop, p *process) {
 		p.start()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		p.addAndAwaitBatch()
 		before := p.net.Requests(int16(kmsg.DescribeTransactions))
-		pass(100 * time.Millisecond)
+		bubble.Pass(100 * time.Millisecond)
 		require.Equal(s, before, p.net.Requests(int16(kmsg.DescribeTransactions)))
 		s.verify()
 	})

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/outbox"
 )
 
@@ -32,7 +33,7 @@ func (s *shop) addBacklog(n int) {
 func (p *process) sendBacklog(rows int) []int {
 	p.shop.addBacklog(rows)
 	p.start()
-	pass(10 * time.Second)
+	bubble.Pass(10 * time.Second)
 	p.shop.verify()
 	return p.events.batchSizes()
 }
@@ -47,7 +48,7 @@ func TestBatchesGrowOnlyDuringABacklog(t *testing.T) {
 	inBubble(t, func(s *shop, p *process) {
 		p.sendBacklog(usualBatch - 1)
 		s.addBacklog(usualBatch + 1)
-		pass(time.Hour)
+		bubble.Pass(time.Hour)
 		require.Equal(s, []int{usualBatch - 1, usualBatch, 1}, p.events.batchSizes())
 	}, outbox.PollEvery(time.Hour), unaware)
 }
@@ -60,7 +61,7 @@ func TestRecoveryLooksForTheTopicsOfAGrownBatch(t *testing.T) {
 		pages := p.sql.Inject(sqlfault.Fault{Match: sqlTopics, Times: sqlfault.Forever})
 		p.sql.Inject(sqlfault.Fault{Match: sqlDelete, Action: sqlfault.FailBefore})
 		resume()
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		require.Equal(s, 2, pages.Hits())
 	})
 }

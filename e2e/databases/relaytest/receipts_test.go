@@ -1,12 +1,14 @@
 package relaytest_test
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/e2e/databases/snippets"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/outbox"
 )
@@ -225,4 +227,33 @@ func TestUnsafeReceiptsTopicStopsTheRelay(t *testing.T) {
 			require.Empty(t, s.committed(s.name))
 		})
 	}
+}
+
+// docs/reference/outbox.md lists these settings.
+func TestReceiptsTopicWithTheDocumentedSettingsSurvivesARestore(t *testing.T) {
+	s := newShop(t, dbtest.SQLite)
+	s.createTopic(s.name, 1, "cleanup.policy", "compact", "min.compaction.lag.ms", "604800000", "unclean.leader.election.enable", "false")
+	s.add(1)
+	s.drain()
+	s.add(10)
+	restore := s.backUp()
+	s.drain(smallBatches)
+	restore()
+	s.drain()
+	s.verify()
+}
+
+// docs/reference/outbox.md shows the statement.
+func TestDocumentedSQLResetsAnOutbox(t *testing.T) {
+	statement := strings.Replace(snippets.Block(t, "any new text"), "outbox_state", "{_state}", 1)
+	onEach(t, dbtest.Kinds(), func(s *shop) {
+		s.add(3)
+		s.drain()
+		s.name = "renamed"
+		s.add(3)
+		require.ErrorIs(s, s.start().result(), outbox.ErrOtherName)
+		s.exec(statement)
+		s.drain()
+		s.verify()
+	})
 }

@@ -123,3 +123,22 @@ func TestRestoreFromBeforeAResetSendsNothingAgain(t *testing.T) {
 	s.drain()
 	s.verify()
 }
+
+// docs/reference/sql.md advises discarding such rows again.
+func TestRestoreBringsBackADiscardedRow(t *testing.T) {
+	s := newShop(t, dbtest.SQLite)
+	s.add(1)
+	s.drain()
+	s.store(s.record("ordres", "misspelled"))
+	restore := s.backUp()
+	discard := func() int64 {
+		n, err := s.box.DiscardTopic(t.Context(), s.db, "ordres")
+		require.NoError(t, err)
+		return n
+	}
+	require.EqualValues(t, 1, discard())
+	restore()
+	require.EqualValues(t, 1, discard())
+	s.drain()
+	s.verify()
+}

@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -215,4 +216,23 @@ func TestRowsOfAMisspelledTopicCanBeDiscardedOrMoved(t *testing.T) {
 		s.verify()
 		p.awaitHealthy()
 	})
+}
+
+// docs/reference/outbox.md advises giving such a topic its own outbox.
+func TestTopicThatFailsInATransactionBlocksOnlyItsOwnOutbox(t *testing.T) {
+	s := newShop(t, dbtest.SQLite)
+	s.createTopic("fragile", 1)
+	own := shopIn(t, s.database).migrate()
+	own.cluster, own.clientOpts, own.name = s.cluster, s.clientOpts, "fragile-relay"
+	own.store(own.record("fragile", "fails"), own.record(s.topic, "shares the outbox"))
+	blocked := own.process(outbox.ProducerOpts(kgo.ProducerBatchCompression(kgo.NoCompression()))) // so that the fault finds the key
+	fault := blocked.failProduces("fails", kerr.NotEnoughReplicas, faultnet.Forever)
+	blocked.start()
+	own.awaitHit(fault)
+
+	s.add(3)
+	s.drain()
+	s.verify()
+	require.Equal(t, 2, own.rows(), "both rows of the blocked outbox wait")
+	fault.Remove()
 }

@@ -72,6 +72,26 @@ func TestSameSQLWorksOnSQLite(t *testing.T) {
 	require.Equal(t, []string{"250", "350"}, []string{string(balances[0].Value), string(balances[1].Value)})
 }
 
+// docs/databases.md advises a unique constraint in orders.
+func TestUniqueConstraintKeepsARepeatedRequestFromPublishing(t *testing.T) {
+	db := openSQLite(t, snippets.Block(t, "file:shop.db"))
+	published := func() int {
+		rows, err := out.Waiting(t.Context(), db, "orders", 10)
+		require.NoError(t, err)
+		return len(rows)
+	}
+	require.NoError(t, saveOrder(t.Context(), db, "c1", 250))
+	require.NoError(t, saveOrder(t.Context(), db, "c1", 250))
+	require.Equal(t, 2, published())
+
+	// The guide's orders have no ID, so the customer and the amount stand in for one.
+	_, err := db.Exec("DELETE FROM orders; DELETE FROM outbox; CREATE UNIQUE INDEX order_id ON orders (customer, cents)")
+	require.NoError(t, err)
+	require.NoError(t, saveOrder(t.Context(), db, "c1", 250))
+	require.ErrorContains(t, saveOrder(t.Context(), db, "c1", 250), "UNIQUE")
+	require.Equal(t, 1, published())
+}
+
 func TestListedPrivilegesSuffice(t *testing.T) {
 	d := dbtest.New(t, dbtest.Postgres)
 	db, role := createTables(t, d), "shop_"+d.Name

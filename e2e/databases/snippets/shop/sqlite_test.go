@@ -27,6 +27,7 @@ func openSQLite(t *testing.T, dsn string) *sql.DB {
 	return db
 }
 
+// docs/databases.md advises this DSN.
 func TestWritersOnSQLiteNeedTheGuidesDSN(t *testing.T) {
 	plain := openSQLite(t, "file:shop.db")
 	other, err := plain.Begin()
@@ -46,23 +47,4 @@ func TestWritersOnSQLiteNeedTheGuidesDSN(t *testing.T) {
 		})
 	}
 	require.NoError(t, writers.Wait())
-}
-
-func TestUniqueConstraintKeepsARepeatedRequestFromPublishing(t *testing.T) {
-	db := openSQLite(t, snippets.Block(t, "file:shop.db"))
-	published := func() int {
-		rows, err := out.Waiting(t.Context(), db, "orders", 10)
-		require.NoError(t, err)
-		return len(rows)
-	}
-	require.NoError(t, saveOrder(t.Context(), db, "c1", 250))
-	require.NoError(t, saveOrder(t.Context(), db, "c1", 250))
-	require.Equal(t, 2, published())
-
-	// The guide's orders have no ID, so the customer and the amount stand in for one.
-	_, err := db.Exec("DELETE FROM orders; DELETE FROM outbox; CREATE UNIQUE INDEX order_id ON orders (customer, cents)")
-	require.NoError(t, err)
-	require.NoError(t, saveOrder(t.Context(), db, "c1", 250))
-	require.ErrorContains(t, saveOrder(t.Context(), db, "c1", 250), "UNIQUE")
-	require.Equal(t, 1, published())
 }
