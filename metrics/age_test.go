@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/metrics"
 	"github.com/ktxn/ktxn/netclient"
@@ -41,7 +42,7 @@ func (k *kit) loopOf(in txnloop.Source, handle func(context.Context, *txnloop.Tx
 	l, err := txnloop.New(k.nc, in, txnloop.Each(handle), opts...)
 	require.NoError(k, err)
 	k.start(l.Run)
-	k.pass(20 * time.Second)
+	bubble.Pass(20 * time.Second)
 	return l
 }
 
@@ -49,14 +50,14 @@ func (k *kit) loopOf(in txnloop.Source, handle func(context.Context, *txnloop.Tx
 func (k *kit) requireAging(since time.Time, duration time.Duration) {
 	k.Helper()
 	for end := time.Now().Add(duration); time.Now().Before(end); {
-		k.pass(370 * time.Millisecond)
+		bubble.Pass(370 * time.Millisecond)
 		require.InDelta(k, time.Since(since).Seconds(), k.gather()[age], 0.1)
 	}
 }
 
 func (k *kit) requireCatchesUp() {
 	k.Helper()
-	k.pass(time.Minute)
+	bubble.Pass(time.Minute)
 	k.requireValues(values{age: 0})
 }
 
@@ -97,7 +98,7 @@ func TestAgeGrowsWhileARecordIsRetried(t *testing.T) {
 		k.loopOf(in, h.handle)
 		k.input(0, "wait")
 		since := time.Now()
-		k.pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		k.input(1, "wait")
 		k.requireAging(since, time.Minute)
 		h.isUp.Store(true)
@@ -163,13 +164,13 @@ func TestAgeOfAPausedLoop(t *testing.T) {
 		k.input(0, "good")
 		l, _ := k.loop(k.nc, in, new(handler))
 		l.Pause()
-		k.pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		require.NoError(k, k.beginInput("in", "aborted", time.Now()).Abort(k.Context()))
 		k.requireCatchesUp()
 
 		since := time.Now().Add(-time.Hour)
 		require.NoError(k, k.beginInput("in", "good", since).Commit(k.Context()))
-		k.pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		k.requireAging(since, 10*time.Second)
 		outage := k.inject(kmsg.ListOffsets, txntest.CutBefore, -1, 0)
 		k.requireAging(since, 10*time.Second)
@@ -184,10 +185,10 @@ func TestAgeOfALoopThatIsPausedBeforeItsFirstRecord(t *testing.T) {
 	inBothGroups(t, func(k *kit, in txnloop.Source) {
 		l, _ := k.loop(k.nc, in, new(handler))
 		l.Pause()
-		k.pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		k.input(0, "good")
 		since := time.Now()
-		k.pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		k.requireAging(since, time.Second)
 	})
 }
@@ -197,7 +198,7 @@ func TestAgeBehindAnOpenTransaction(t *testing.T) {
 		k.loop(k.nc, consumerGroup, new(handler))
 		since := time.Now()
 		s := k.beginInput("in", "good", since)
-		k.pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		k.requireAging(since, 10*time.Second)
 		require.NoError(k, s.Abort(k.Context()))
 		k.requireCatchesUp()
@@ -208,12 +209,12 @@ func TestAgeSkipsDeletedRecords(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		l, _ := k.loop(k.nc, consumerGroup, new(handler))
 		l.Pause()
-		k.pass(time.Second)
+		bubble.Pass(time.Second)
 		k.input(0, "deleted", "good")
 		since := time.Now()
 		_, err := kadm.NewClient(k.other.KgoClient()).DeleteRecords(k.Context(), kadm.OffsetsList{{Topic: "in", At: 1}}.Offsets())
 		require.NoError(k, err)
-		k.pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		k.requireAging(since, time.Second)
 	})
 }
@@ -233,7 +234,7 @@ func TestAgeLeavesWithItsPartition(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		since := []time.Time{time.Now(), time.Now().Add(time.Minute)}
 		k.input(0, "wait")
-		k.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.input(1, "wait")
 		// The range balancer assigns in the order of the instance IDs.
 		as := func(id string) txnloop.Source {

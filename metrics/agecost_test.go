@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
@@ -36,9 +37,9 @@ func (k *kit) pausedLoop(nc *netclient.Client) {
 	k.Helper()
 	l, _ := k.loop(nc, consumerGroup, new(handler))
 	l.Pause()
-	k.pass(time.Second)
+	bubble.Pass(time.Second)
 	require.NoError(k, k.beginInput("in", "aborted", time.Now()).Abort(k.Context()))
-	k.pass(time.Minute)
+	bubble.Pass(time.Minute)
 }
 
 func TestAgeLookupsStayWithinTheirBudget(t *testing.T) {
@@ -52,9 +53,9 @@ func TestAgeLookupsStayWithinTheirBudget(t *testing.T) {
 		}
 		k.input(0, "good")
 		since := time.Now()
-		k.pass(30 * time.Second)
+		bubble.Pass(30 * time.Second)
 		require.Less(k, fetched.Load(), int64(3<<20))
-		k.pass(5 * time.Minute)
+		bubble.Pass(5 * time.Minute)
 		k.requireAging(since, time.Second)
 	})
 }
@@ -65,10 +66,10 @@ func TestAgeLookupsBackOffAfterADenial(t *testing.T) {
 		denial := k.inject(kmsg.Fetch, txntest.Refuse, -1, kerr.TopicAuthorizationFailed.Code)
 		k.input(0, "good")
 		since := time.Now()
-		k.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.InDelta(k, 6, denial.Hits(), 2)
 		denial.Remove()
-		k.pass(15 * time.Second)
+		bubble.Pass(15 * time.Second)
 		k.requireAging(since, time.Second)
 	})
 }
@@ -90,7 +91,7 @@ func TestBusySinkDoesNotQueryItsLag(t *testing.T) {
 		k.start(w.Run)
 		for range 60 {
 			k.input(0, "good")
-			k.pass(500 * time.Millisecond)
+			bubble.Pass(500 * time.Millisecond)
 		}
 		k.requireCatchesUp()
 		k.requireValues(values{"records g": 60})

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
@@ -38,7 +39,7 @@ func (k *kit) loop(nc *netclient.Client, in txnloop.Source, h *handler) (_ *txnl
 	l, err := txnloop.New(nc, in, txnloop.Each(h.handle), txnloop.DeadLetters("letters"), txnloop.MaxRecords(1))
 	require.NoError(k, err)
 	stop = k.start(l.Run)
-	k.pass(20 * time.Second)
+	bubble.Pass(20 * time.Second)
 	return l, stop
 }
 
@@ -55,7 +56,7 @@ func TestLoopFromStartToStop(t *testing.T) {
 
 		k.input(0, "good", "bad", "wait", "good", "good")
 		k.input(1, "good")
-		k.pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		retries := float64(l.Stats().Retries)
 		require.Positive(k, retries)
 		k.requireValues(values{
@@ -65,7 +66,7 @@ func TestLoopFromStartToStop(t *testing.T) {
 		})
 
 		h.isUp.Store(true)
-		k.pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		l.Pause()
 		k.requireValues(values{"loop.failing g": 0, "loop.paused g": 1, "loop.blocked_partitions g": 0, "loop.lag g in 0": 0, "records g": 6, "loop.handler.time g": 6})
 
@@ -79,11 +80,11 @@ func TestLoopInAnOutage(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		k.loop(k.nc, consumerGroup, new(handler))
 		outage := k.cluster.Inject(txntest.Fault{Key: txntest.AnyKey, Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
-		k.pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		k.requireValues(values{"loop.ready g": 0, "loop.failing g": 1, "record.retries g": 0})
 		require.Positive(k, k.gather()["failures g poll"])
 		outage.Remove()
-		k.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		k.requireValues(values{"loop.ready g": 1, "loop.failing g": 0})
 	})
 }
@@ -103,11 +104,11 @@ func TestLoopsOfOneGroupShareTheirSeries(t *testing.T) {
 		k.loop(k.client(netclient.WithHooks(k.collector)), consumerGroup, new(handler))
 		k.input(0, "good", "wait")
 		k.input(1, "good")
-		k.pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		want := values{"loop.ready g": 1, "loop.failing g": 1, "loop.blocked_partitions g": 1, "records g": 2, "loop.lag g in 0": 1, "loop.lag g in 1": 0}
 		k.requireValues(want)
 		require.NoError(k, stopFirst())
-		k.pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		k.requireValues(want)
 	})
 }
@@ -118,7 +119,7 @@ func TestShareGroupLoopHasNoLag(t *testing.T) {
 		require.NoError(k, shareconsumer.CreateClaimLog(k.Context(), k.other, "ktxn-claims", nil))
 		k.input(0, "good", "bad", "wait")
 		k.loop(k.nc, txnloop.ShareGroup("g", []string{"in"}), new(handler))
-		k.pass(2 * time.Minute)
+		bubble.Pass(2 * time.Minute)
 		k.requireValues(values{"loop.ready g": 1, "loop.blocked_partitions g": 1, "records g": 2, "dead_letters g": 1, "lost_locks": 0})
 		require.Empty(k, k.keysWith(" g in "))
 	})
@@ -155,11 +156,11 @@ func TestSinkFromStartToStop(t *testing.T) {
 			w, err := sharesink.New(k.nc, cfg, func() sharesink.Task { return new(task) })
 			require.NoError(k, err)
 			stop := k.start(w.Run)
-			k.pass(20 * time.Second)
+			bubble.Pass(20 * time.Second)
 			k.requireValues(values{"sink.workers g": 1, "records g": 0, "dead_letters g": 0, "discarded_records g": 0})
 
 			k.input(0, "good", "bad", "good")
-			k.pass(time.Minute)
+			bubble.Pass(time.Minute)
 			k.requireValues(values{"records g": 3, "record.retries g": 1})
 			k.requireValues(rejected)
 			require.Positive(k, k.gather()["failures g put"])

@@ -62,11 +62,6 @@ func (k *kit) client(opts ...kgo.Opt) *netclient.Client {
 	return nc
 }
 
-func (*kit) pass(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
-	synctest.Wait()
-}
-
 // values has series by their name without "ktxn.", followed by their labels.
 type values map[string]float64
 

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -68,7 +69,7 @@ func TestEachLostLockIsCountedOnce(t *testing.T) {
 				require.Len(k, polled.Records, 3)
 
 				c.event(k, held{consumer, polled.Records})
-				k.pass(time.Second)
+				bubble.Pass(time.Second)
 				k.requireValues(values{"lost_locks": c.lost})
 				_ = consumer.Close(k.Context())
 				k.requireValues(values{"lost_locks": c.lost})

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/loop/replaytag"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
 	"github.com/ktxn/ktxn/txnloop"
@@ -61,7 +62,7 @@ func TestFailedCallIsTimedButItsOutputIsNotCounted(t *testing.T) {
 func TestRebalancesGrowOnlyWhenTheGroupChanges(t *testing.T) {
 	inBothGroups(t, func(k *kit, in txnloop.Source) {
 		k.loop(k.nc, in, new(handler))
-		k.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.requireValues(values{"rebalances g": 1})
 		k.loop(k.other, in, new(handler))
 		require.Greater(k, k.gather()["rebalances g"], 1.0)
@@ -74,9 +75,9 @@ func TestSinkIsObservedLikeALoop(t *testing.T) {
 		w, err := sharesink.New(k.nc, sharesink.Config{Name: "w", Group: "g", Topics: []string{"in"}}, func() sharesink.Task { return new(task) })
 		require.NoError(k, err)
 		k.start(w.Run)
-		k.pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		k.input(0, "good")
-		k.pass(2 * time.Millisecond) // the first Put has failed
+		bubble.Pass(2 * time.Millisecond) // the first Put has failed
 		require.Positive(k, k.gather()[age])
 		k.requireCatchesUp()
 		k.requireValues(values{"rebalances g": 1})
@@ -141,7 +142,7 @@ func TestLoopCountsPassedOverRecordsOnceDespiteRetries(t *testing.T) {
 			tx.Produce(ctx, &kgo.Record{Topic: "out"}, nil)
 			return nil
 		})
-		k.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.Positive(k, abort.Hits())
 		k.requireValues(values{"records g": 5, "passed_over_records g": 3, "record.retries g": 1})
 	})
@@ -156,10 +157,10 @@ func TestSinkCountsPassedOverRecordsOnceDespiteRetries(t *testing.T) {
 			w, err := sharesink.New(k.nc, cfg, func() sharesink.Task { return new(task) })
 			require.NoError(k, err)
 			k.start(w.Run)
-			k.pass(20 * time.Second)
+			bubble.Pass(20 * time.Second)
 			k.requireValues(values{"passed_over_records g": 0})
 			k.inputWithReplays()
-			k.pass(time.Minute)
+			bubble.Pass(time.Minute)
 			k.requireValues(values{"records g": 5, "passed_over_records g": 3, "record.retries g": 1})
 		})
 	}

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -61,7 +62,7 @@ func TestPublishersStallHasASeriesWhileItLasts(t *testing.T) {
 		for range calls {
 			go func() { results <- k.publishWithin(time.Minute, pub, &kgo.Record{Topic: "in", Partition: 1}) }()
 		}
-		k.pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		all := k.gather()
 		require.Equal(k, []string{"publisher.stalled p in 1"}, k.keysWith("stalled"))
 		require.Positive(k, all["publisher.waiters p partition"])

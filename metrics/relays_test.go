@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/outbox"
 )
 
@@ -32,7 +33,7 @@ func (k *kit) startRelay(name string) (stop func() error) {
 func TestSeriesOfARelayExistWhileOneOfItsNameRuns(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		stopFirst, stopSecond := k.startRelay("shop"), k.startRelay("shop")
-		k.pass(2500 * time.Millisecond) // each tries once a second
+		bubble.Pass(2500 * time.Millisecond) // each tries once a second
 		want := values{
 			"relay.active shop": 0, "relay.failing shop": 1, "relay.failures shop lease": 6,
 			"relay.failures shop send": 0, "relay.sent_rows shop": 0, "relay.set_aside_rows shop": 0,
@@ -52,7 +53,7 @@ func TestRowsAreCountedByRelay(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		k.startRelay("shop")
 		k.startRelay("billing")
-		k.pass(0)
+		bubble.Pass(0)
 		k.collector.OnRelayCommit(outbox.Commit{Relay: "shop", Rows: 3})
 		k.collector.OnRelayCommit(outbox.Commit{Relay: "shop", Rows: 4})
 		k.collector.OnRelayFailure(outbox.Failure{Relay: "shop", Op: "set aside", Err: errors.New("the UPDATE has failed")})

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/metrics"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -107,7 +108,7 @@ func TestSuccessfulCommitsAreTimed(t *testing.T) {
 		s := k.session(k.nc, "a")
 		require.Error(k, s.Commit(k.Context()))
 		k.write(s)
-		k.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.Delay, Delay: 2 * time.Second})
 		require.NoError(k, s.Commit(k.Context()))
 		require.Len(k, k.observed, 1)
@@ -135,14 +136,14 @@ func TestAgeIsThatOfTheOldestTransactionWithWork(t *testing.T) {
 		}
 		idle, older, newer := k.session(k.nc, "idle"), k.session(k.nc, "older"), k.session(k.nc, "newer")
 		require.NoError(k, idle.Begin(k.Context()))
-		k.pass(100 * time.Second)
+		bubble.Pass(100 * time.Second)
 		requireOpen(0, 0)
 		k.write(older)
-		k.pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		k.write(newer)
 		_, err := newer.Prepare(k.Context())
 		require.NoError(k, err)
-		k.pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		requireOpen(2, 30)
 		require.NoError(k, older.Commit(k.Context()))
 		requireOpen(1, 10)
@@ -199,7 +200,7 @@ func TestRepairedMarkerIsCounted(t *testing.T) {
 		restore, err := k.cluster.TakeOffline("out", 0)
 		require.NoError(k, err)
 		require.NoError(k, s.Commit(k.Context()))
-		k.pass(time.Second)
+		bubble.Pass(time.Second)
 		restore()
 		require.NoError(k, k.cluster.RestartNode(0)) // as in a real outage, the connections break
 		k.write(s)
@@ -225,7 +226,7 @@ func TestPoolUsage(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		requireUsage := func(idle, acquired, restoring, waiters float64) {
 			k.Helper()
-			k.pass(0)
+			bubble.Pass(0)
 			k.requireValues(values{
 				"pool.sessions api idle": idle, "pool.sessions api acquired": acquired, "pool.sessions api restoring": restoring,
 				"pool.waiters api": waiters, "pool.fenced api": 0,
@@ -247,7 +248,7 @@ func TestPoolUsage(t *testing.T) {
 		p.Release(first)
 		requireUsage(0, 1, 1, 1)
 		abort.Remove()
-		k.pass(5 * time.Second)
+		bubble.Pass(5 * time.Second)
 		requireUsage(1, 1, 0, 0)
 
 		require.NoError(k, p.Close(k.Context()))
@@ -264,7 +265,7 @@ func TestIdlePoolThatIsTakenOverIsFenced(t *testing.T) {
 			require.NoError(k, err)
 			return p.ProduceSync(ctx, &kgo.Record{Topic: "out"}).FirstErr()
 		}))
-		k.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.requireValues(values{"pool.fenced api": 1, "pool.sessions api idle": 2})
 		require.NoError(k, old.Close(k.Context()))
 		k.requireValues(values{"pool.fenced api": 0, "pool.sessions api idle": 1})

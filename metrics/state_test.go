@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/state"
@@ -36,7 +37,7 @@ func (k *kit) tableLoop() (stop func() error) {
 	l, err := txnloop.New(k.nc, consumerGroup, txnloop.Each(store), table.Opt())
 	require.NoError(k, err)
 	stop = k.start(l.Run)
-	k.pass(20 * time.Second)
+	bubble.Pass(20 * time.Second)
 	return stop
 }
 
@@ -70,7 +71,7 @@ func TestTableFromStalledRestoreToStop(t *testing.T) {
 		require.Positive(k, k.gather()["failures g restore"])
 
 		require.NoError(k, blocker.Abort(k.Context()))
-		k.pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		k.requireValues(values{
 			"table.restoring g in 0": 0, "table.restore.remaining g in 0": 0, "table.keys g in 0": 3, "table.size g in 0": 18, "loop.failing g": 0,
 		})
@@ -104,19 +105,19 @@ func TestViewIsStaleOnlyDuringAnOutage(t *testing.T) {
 		k.keyed("a", "b", "a")
 		k.start(k.view(k.nc, "in").Run)
 		for range 20 {
-			k.pass(7 * time.Second)
+			bubble.Pass(7 * time.Second)
 			require.LessOrEqual(k, k.gather()[staleness], 10.0, "an idle topic")
 		}
 		k.requireValues(values{"view.loaded in": 1, "view.failing in": 0, "view.keys in": 2, "view.size in": 12})
 
 		online, err := k.cluster.TakeOffline("in", 1)
 		require.NoError(k, err)
-		k.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.InDelta(k, 65, k.gather()[staleness], 5)
 		k.requireValues(values{"view.loaded in": 1, "view.failing in": 1, "view.keys in": 2})
 
 		online()
-		k.pass(20 * time.Second)
+		bubble.Pass(20 * time.Second)
 		require.LessOrEqual(k, k.gather()[staleness], 10.0)
 		k.requireValues(values{"view.failing in": 0})
 	})
@@ -128,10 +129,10 @@ func TestViewThatNeverLoadsIsStaleSinceRunBegan(t *testing.T) {
 		require.NoError(k, err)
 		defer online()
 		v := k.view(k.nc, "in")
-		k.pass(time.Hour)
+		bubble.Pass(time.Hour)
 		require.Empty(k, k.keysWith("view"))
 		k.start(v.Run)
-		k.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.requireValues(values{"view.loaded in": 0, "view.failing in": 1, staleness: 60})
 	})
 }
@@ -141,7 +142,7 @@ func TestSeriesOfAViewExistWhileItRuns(t *testing.T) {
 		v := k.view(k.nc, "in")
 		for range 2 {
 			stop := k.start(v.Run)
-			k.pass(time.Second)
+			bubble.Pass(time.Second)
 			require.ErrorIs(k, v.Run(k.Context()), state.ErrRunning)
 			require.Len(k, k.keysWith("view"), 5)
 			require.NoError(k, stop())
@@ -160,7 +161,7 @@ func TestWorstViewOfATopicDecidesAndSizesAddUp(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		loading := &fixedView{state.ViewStatus{Keys: 1, Bytes: 10, Err: errors.New("no leader")}}
 		k.collector.OnViewStart(loading)
-		k.pass(time.Minute)
+		bubble.Pass(time.Minute)
 		k.collector.OnViewStart(&fixedView{state.ViewStatus{Loaded: true, Keys: 2, Bytes: 20, SyncedAt: time.Now().Add(-time.Second)}})
 		k.requireValues(values{"view.loaded in": 0, "view.failing in": 1, staleness: 60, "view.keys in": 3, "view.size in": 30})
 		k.collector.OnViewStop(loading, nil)

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -28,7 +29,7 @@ func (l compactedTopic) requireOnlyTheProxyCleans() {
 	l.write(l.plain, "a=2")
 	l.begin(l.writer("id"), "a=open")
 	l.write(l.plain, "last=1")
-	l.pass(2 * time.Second)
+	bubble.Pass(2 * time.Second)
 	require.Equal(l, "a=2 a=open last=1", l.uncommitted())
 }
 

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -48,11 +48,6 @@ func (l compactedTopic) create(configs ...string) {
 	}
 	_, err := l.admin.CreateTopic(l.Context(), 1, 1, all, "log")
 	require.NoError(l, err)
-}
-
-func (compactedTopic) pass(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
-	synctest.Wait()
 }
 
 // write produces one batch. Each record is "key=value", or "key" for a tombstone.
@@ -127,7 +122,7 @@ func TestCleanedAbortDoesNotHideLaterCommits(t *testing.T) {
 		l.write(l.plain, "first=1")
 		l.begin(w, "a=aborted")(kgo.TryAbort)
 		l.write(l.plain, "second=1")
-		l.pass(2 * deleteRetention)
+		bubble.Pass(2 * deleteRetention)
 		l.begin(w, "a=committed")(kgo.TryCommit)
 		const want = "first=1 second=1 a=committed"
 		require.Equal(l, want, l.committed())
@@ -145,12 +140,12 @@ func TestMarkerOutlastsItsRecordsByTheDeleteRetention(t *testing.T) {
 		l.begin(l.writer("other"), "b=1")(kgo.TryCommit)
 		l.write(l.plain, "last=1")
 
-		l.pass(deleteRetention)
+		bubble.Pass(deleteRetention)
 		offsets, _ := l.markers()
 		require.Equal(l, []int64{2, 4, 6}, offsets)
 		require.Equal(l, "first=1 b=1 last=1", l.uncommitted())
 
-		l.pass(deleteRetention)
+		bubble.Pass(deleteRetention)
 		offsets, aborted := l.markers()
 		require.Equal(l, []int64{6}, offsets, "a marker stays as long as one of its records does")
 		require.Zero(l, aborted)
@@ -165,11 +160,11 @@ func TestCleanerStopsAtAnOpenTransaction(t *testing.T) {
 			l.write(l.plain, "a=2")
 			end := l.begin(l.writer("id"), "a=3")
 			l.write(l.plain, "b=1")
-			l.pass(2 * deleteRetention)
+			bubble.Pass(2 * deleteRetention)
 			require.Equal(l, "a=2", l.committed())
 			end(outcome)
 			l.write(l.plain, "last=1")
-			l.pass(2 * deleteRetention)
+			bubble.Pass(2 * deleteRetention)
 			require.Equal(l, want, l.committed())
 		})
 	}
@@ -183,7 +178,7 @@ func TestAbortedRecordsStayHiddenWhileOnlySomeAreCleaned(t *testing.T) {
 		endOpen := l.begin(l.writer("stays open"), "b=1")
 		l.write(w, "c=aborted")
 		endAborted(kgo.TryAbort)
-		l.pass(2 * deleteRetention)
+		bubble.Pass(2 * deleteRetention)
 		endOpen(kgo.TryCommit)
 		require.Equal(l, "b=1 c=aborted", l.uncommitted())
 		require.Equal(l, "b=1", l.committed())
@@ -200,12 +195,12 @@ func TestCleanerStopsAtALostMarker(t *testing.T) {
 		require.NoError(l, err)
 		end(kgo.TryCommit)
 		restore()
-		l.pass(2 * deleteRetention)
+		bubble.Pass(2 * deleteRetention)
 		require.Equal(l, "a=1", l.committed())
 
 		l.begin(w, "b=aborted")(kgo.TryAbort) // its marker aborts both transactions
 		l.begin(w, "c=1")(kgo.TryCommit)
-		l.pass(2 * deleteRetention)
+		bubble.Pass(2 * deleteRetention)
 		require.Equal(l, "a=1 c=1", l.committed())
 		require.Equal(l, "a=1 c=1", l.uncommitted())
 	})
@@ -218,9 +213,9 @@ func TestCleanerRemovesSupersededRecordsAndOldTombstones(t *testing.T) {
 		l.write(l.plain, "a=1", "b="+compressible, "c=1", "d=1")
 		l.write(l.plain, "a=2", "d")
 		l.write(l.plain, "c=2") // the last batch supersedes nothing
-		l.pass(deleteRetention / 2)
+		bubble.Pass(deleteRetention / 2)
 		require.Equal(l, "b="+compressible+" c=1 a=2 d c=2", l.committed())
-		l.pass(deleteRetention)
+		bubble.Pass(deleteRetention)
 		require.Equal(l, "b="+compressible+" c=1 a=2 c=2", l.committed())
 	})
 }
@@ -232,7 +227,7 @@ func TestConsumerWithSmallFetchesPassesCleanedBatches(t *testing.T) {
 		l.begin(l.writer("id"), "a=aborted")(kgo.TryAbort)
 		l.write(l.plain, "a=2")
 		l.write(l.plain, "last=1")
-		l.pass(2 * deleteRetention)
+		bubble.Pass(2 * deleteRetention)
 		consumer := kgoClient(l.T, l.c, kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.FetchMaxPartitionBytes(1),
 			kgo.ConsumePartitions(map[string]map[int32]kgo.Offset{"log": {0: kgo.NoResetOffset().At(0)}}))
 		fetches := consumer.PollRecords(ctxOf(l.T), 1)
@@ -247,7 +242,7 @@ func TestShareFetchOmitsCleanedRecords(t *testing.T) {
 		l.write(l.plain, "a=1")
 		l.write(l.plain, "a=2")
 		l.write(l.plain, "last=1")
-		l.pass(deleteRetention)
+		bubble.Pass(deleteRetention)
 		consumer := kgoClient(l.T, l.c, kgo.ShareGroup("g"), kgo.ConsumeTopics("log"), kgo.ShareMaxRecords(1))
 		ctx := ctxOf(l.T)
 		var records []*kgo.Record
@@ -274,7 +269,7 @@ func TestDeleteRecordsWithinAnAbortedTransaction(t *testing.T) {
 		deleteBefore(1)
 		require.Equal(l, "c=1 d=1", l.committed())
 		deleteBefore(4)
-		l.pass(2 * deleteRetention)
+		bubble.Pass(2 * deleteRetention)
 		require.Equal(l, "d=1", l.committed(), "the cleaner does not restore the start of a batch")
 	}, "cleanup.policy=compact,delete")
 }
@@ -286,9 +281,9 @@ func TestRetentionRemovesAnAbortedTransaction(t *testing.T) {
 			w := l.writer("id")
 			l.write(l.plain, "old=1")
 			l.begin(w, "a=aborted")(kgo.TryAbort)
-			l.pass(4 * time.Second)
+			bubble.Pass(4 * time.Second)
 			l.begin(w, "b=1")(kgo.TryCommit)
-			l.pass(3 * time.Second)
+			bubble.Pass(3 * time.Second)
 			require.Equal(l, "b=1", l.uncommitted())
 			require.Equal(l, "b=1", l.committed())
 		}, "cleanup.policy="+policy, "retention.ms=5000")
@@ -301,7 +296,7 @@ func TestRecreatedTopicIsNotAffectedByEarlierCleanings(t *testing.T) {
 		for _, record := range []string{"a=1", "a=2", "a=3"} {
 			l.write(l.plain, record)
 		}
-		l.pass(deleteRetention)
+		bubble.Pass(deleteRetention)
 		_, err := l.admin.DeleteTopic(l.Context(), "log")
 		require.NoError(l, err)
 		l.create()
@@ -316,11 +311,11 @@ func TestCleanedRecordsStayRemovedAfterThePolicyChanges(t *testing.T) {
 		for _, record := range []string{"a=1", "a=2", "a=3"} {
 			l.write(l.plain, record)
 		}
-		l.pass(deleteRetention)
+		bubble.Pass(deleteRetention)
 		_, err := l.admin.AlterTopicConfigs(l.Context(), []kadm.AlterConfig{{Name: "cleanup.policy", Value: kmsg.StringPtr("delete")}}, "log")
 		require.NoError(l, err)
 		l.write(l.plain, "a=4")
-		l.pass(deleteRetention)
+		bubble.Pass(deleteRetention)
 		require.Equal(l, "a=2 a=3 a=4", l.committed())
 	})
 }
@@ -333,9 +328,9 @@ func TestCleanerFollowsAnAlteredBackoff(t *testing.T) {
 		for _, record := range []string{"a=1", "a=2", "a=3"} {
 			l.write(l.plain, record)
 		}
-		l.pass(50 * time.Second)
+		bubble.Pass(50 * time.Second)
 		require.Equal(l, "a=1 a=2 a=3", l.committed())
-		l.pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		require.Equal(l, "a=2 a=3", l.committed())
 	})
 }

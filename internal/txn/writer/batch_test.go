@@ -61,9 +61,10 @@ func TestTimestamps(t *testing.T) {
 			rc := rec(0, "v")
 			r.src.Produce(bg, rc, nil, true)
 			require.LessOrEqual(t, time.Since(rc.Timestamp).Abs(), time.Millisecond)
-			pass(700 * time.Microsecond)
+			time.Sleep(700 * time.Microsecond) // the bubble's clock
 			if i == 100 {
-				pass(time.Hour) // the clock stops
+				// The writer's clock stops.
+				time.Sleep(time.Hour) // the bubble's clock
 			}
 		}
 		own := rec(0, "v")

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 )
 
 const (
@@ -108,7 +110,7 @@ func TestWhatEndsTheWaitOfACanceledRecord(t *testing.T) {
 					p.require(1, end.want)
 				}
 				release()
-				pass(time.Second)
+				bubble.Pass(time.Second)
 			})
 		})
 	}
@@ -121,19 +123,19 @@ func TestGraceBeginsWithTheRecord(t *testing.T) {
 		release := hold(r)
 		r.begin()
 		r.produce(0, "older")
-		pass(pastGrace)
+		bubble.Pass(pastGrace)
 		ctx, cancel := context.WithCancel(bg)
 		p := &promised{r: r}
 		r.src.Produce(ctx, rec(0, "a"), p.promise, true)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		cancel()
-		pass(withinGrace - time.Second)
+		bubble.Pass(withinGrace - time.Second)
 		require.Zero(t, p.len())
-		pass(pastGrace - withinGrace)
+		bubble.Pass(pastGrace - withinGrace)
 		p.require(1, context.Canceled)
 		r.abort()
 		release()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 	})
 }
 
@@ -144,7 +146,7 @@ func TestWaitForMetadataCountsTowardTheGrace(t *testing.T) {
 		time.AfterFunc(time.Second, holds["awaiting metadata"](r))
 		r.begin()
 		p := r.produceAndCancel(bg)
-		pass(pastGrace)
+		bubble.Pass(pastGrace)
 		p.require(1, context.Canceled)
 		r.abort()
 	})

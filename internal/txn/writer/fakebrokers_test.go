@@ -127,7 +127,7 @@ func (f *fakeBrokers) serve(node int32, req kmsg.Request, before <-chan struct{}
 		<-before
 	}
 	if f.delay > 0 {
-		pass(f.delay)
+		time.Sleep(f.delay) // the bubble's clock
 	}
 	r := f.reply(node, n, body)
 	if r.wait != nil {

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -57,11 +56,6 @@ func each[T any](t *testing.T, cases map[string]T, test func(t *testing.T, tc T)
 	for name, tc := range cases {
 		t.Run(name, func(t *testing.T) { synctest.Test(t, func(t *testing.T) { test(t, tc) }) })
 	}
-}
-
-// pass lets time pass in a bubble, and so all that happens meanwhile.
-func pass(d time.Duration) {
-	time.Sleep(d) // the bubble's clock
 }
 
 func (r *rig) begin() *fakeTxn { return r.session.begin() }

@@ -9,6 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 )
 
 // The leader changes while batches are in flight: they are sent to the new one, in order.
@@ -69,7 +71,7 @@ func TestNewLeaderWaitsForResponsesFromTheOldOne(t *testing.T) {
 		r.begin()
 		want := numbered("v", 1000)
 		r.produce(0, want...)
-		pass(10 * time.Second)
+		bubble.Pass(10 * time.Second)
 		for _, s := range r.brokers.sent() {
 			require.EqualValues(t, 1, s.node)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 )
 
@@ -32,7 +33,7 @@ func TestFirstRecordAfterAPauseUsesTheCurrentPartitionCount(t *testing.T) {
 	}
 	for name, pause := range map[string]func(*rig){
 		"between transactions": func(r *rig) { r.commit(); r.begin() },
-		"within a transaction": func(*rig) { pass(time.Second) },
+		"within a transaction": func(*rig) { bubble.Pass(time.Second) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			each(t, changes, func(t *testing.T, change func(*rig)) {

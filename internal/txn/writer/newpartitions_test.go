@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 )
 
@@ -98,7 +99,7 @@ type slowCompressor struct{}
 
 func (slowCompressor) Compress(_ *bytes.Buffer, src []byte, _ ...kgo.CompressFlag) ([]byte, kgo.CompressionCodecType) {
 	if bytes.Contains(src, []byte("slow")) {
-		pass(time.Second)
+		time.Sleep(time.Second) // the bubble's clock
 	}
 	return nil, kgo.CodecNone
 }
@@ -110,7 +111,7 @@ func TestNewPartitionsDoNotWaitForSlowCompression(t *testing.T) {
 		writeMarkers := r.session.holdMarkers()
 		r.begin()
 		p := r.produce(0, "quick").produce(2, "slow")
-		pass(20 * time.Millisecond)
+		bubble.Pass(20 * time.Millisecond)
 		writeMarkers()
 		synctest.Wait()
 		require.Equal(t, []string{"quick"}, p.values())

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 )
 
@@ -68,7 +69,7 @@ func TestBusyPartitionsDoNotStarveAQuietOne(t *testing.T) {
 				r.produce(0, value)
 			}
 		}()
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		begun := time.Now()
 		require.NoError(t, r.src.ProduceSync(bg, rec(2, "quiet")).FirstErr())
 		require.Less(t, time.Since(begun), 100*time.Millisecond)

@@ -19,7 +19,8 @@ func TestRetriesAreReportedInOrder(t *testing.T) {
 		attempts := make(chan int, 3)
 		r.cluster.onRetry = func(retry transport.Retry) {
 			if retry.Attempt == 1 {
-				pass(time.Second) // longer than all backoffs
+				// This is longer than all backoffs.
+				time.Sleep(time.Second) // the bubble's clock
 			}
 			attempts <- retry.Attempt
 		}

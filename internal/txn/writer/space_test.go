@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -59,7 +60,7 @@ func TestProduceWaitsForSpace(t *testing.T) {
 			r.src.Produce(ctx, rec(0, "c"), p.promise, true)
 			returned.Store(true)
 		}()
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.False(t, returned.Load())
 		require.EqualValues(t, 3, r.src.Records())
 		require.EqualValues(t, 3, r.src.Bytes())
@@ -103,7 +104,7 @@ func TestTryProduceHardlyWaitsForSlowPromises(t *testing.T) {
 		r.begin()
 		p := &promised{r: r}
 		slow := func(rec *kgo.Record, err error) {
-			pass(10 * time.Millisecond)
+			time.Sleep(10 * time.Millisecond) // the bubble's clock
 			p.promise(rec, err)
 		}
 		for i := range 100 {
@@ -225,15 +226,14 @@ func TestSlowPromisesHoldUpProduce(t *testing.T) {
 						if inTransaction != (err == nil) {
 							t.Error(err)
 						}
-						pass(10 * time.Millisecond)
+						time.Sleep(10 * time.Millisecond) // the bubble's clock
 						most = max(most, produced.Load()-finished.Add(1))
 					}, true)
 					produced.Add(1)
 				}
 			}()
 		}
-		pass(time.Minute)
-		synctest.Wait()
+		bubble.Pass(time.Minute)
 		require.EqualValues(t, 200, produced.Load())
 		require.EqualValues(t, 200, finished.Load())
 		require.LessOrEqual(t, most, int64(30))
@@ -266,7 +266,7 @@ func TestManualFlushing(t *testing.T) {
 		r := newRig(t, smallBatches, maxBuffered(100), func(_ *rig, o *writer.Options) { o.ManualFlushing = true })
 		r.begin()
 		p := r.produce(0, numbered("v", 100)...)
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		require.Empty(t, r.brokers.sent())
 		rejected := r.produce(0, "one more")
 		synctest.Wait()
@@ -274,7 +274,7 @@ func TestManualFlushing(t *testing.T) {
 		require.NoError(t, r.src.Flush(bg))
 		p.require(100, nil)
 		p.produce(0, "w")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		p.require(100, nil)
 		r.commit()
 		p.require(101, nil)

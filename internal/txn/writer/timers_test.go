@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 )
 
@@ -54,9 +55,9 @@ func TestContextOfARecordIsCanceled(t *testing.T) {
 					r.src.Produce(ctx, rc, p.promise, true)
 				}
 				require.Equal(t, ctx, rc.Context)
-				pass(time.Second)
+				bubble.Pass(time.Second)
 				cancel(own)
-				pass(pastGrace - time.Second)
+				bubble.Pass(pastGrace - time.Second)
 				if delay.maybeSent {
 					r.commit()
 					p.require(1, nil)
@@ -66,7 +67,7 @@ func TestContextOfARecordIsCanceled(t *testing.T) {
 				p.require(1, context.Canceled)
 				require.ErrorIs(t, r.session.commit(bg), own)
 				r.abort()
-				pass(2 * time.Minute) // until the delay is over
+				bubble.Pass(2 * time.Minute) // until the delay is over
 			})
 		})
 	}
@@ -86,7 +87,7 @@ func TestContextOfALaterRecordIsCanceled(t *testing.T) {
 			r.src.Produce(ctx, rec(0, "v"), p.promise, true)
 		}
 		cancelSecond()
-		pass(pastGrace)
+		bubble.Pass(pastGrace)
 		p.require(3, context.Canceled)
 		r.abort()
 	})
@@ -119,7 +120,7 @@ func TestRecordDeliveryTimeout(t *testing.T) {
 		p.require(1, kgo.ErrRecordTimeout)
 		require.Equal(t, delay.maybeSent, maybeSent(t, tx.failures()[0]))
 		r.abort()
-		pass(2 * time.Minute) // the late responses
+		bubble.Pass(2 * time.Minute) // the late responses
 		require.Equal(t, 1, p.len())
 	})
 }
@@ -147,8 +148,7 @@ func TestLinger(t *testing.T) {
 		var responded time.Time
 		r.src.Produce(bg, rec(0, "a"), func(*kgo.Record, error) { responded = time.Now() }, true)
 		end.do(r, &promised{r: r})
-		pass(time.Second)
-		synctest.Wait()
+		bubble.Pass(time.Second)
 		require.Equal(t, end.wait, responded.Sub(begun))
 		r.commit()
 	})
@@ -160,20 +160,20 @@ func TestLingerEndsForAllPartitionsOfABroker(t *testing.T) {
 		r := newRig(t, lingering, smallBatches)
 		r.begin()
 		p := r.produce(0, "a")
-		pass(30 * time.Millisecond)
+		bubble.Pass(30 * time.Millisecond)
 		p.produce(2, "b")
 		r.produce(1, "at another broker")
 		synctest.Wait()
 		if full {
 			r.produce(0, string(make([]byte, 438))) // fits, but not with "a"
 		} else {
-			pass(25 * time.Millisecond)
+			bubble.Pass(25 * time.Millisecond)
 		}
 		synctest.Wait()
 		require.Len(t, r.brokers.sent(), 1)
 		require.Len(t, r.brokers.sent()[0].batches, 2)
 		p.require(2, nil)
-		pass(60 * time.Millisecond)
+		bubble.Pass(60 * time.Millisecond)
 		require.Zero(t, r.src.Records(), "the others have lingered, too")
 		r.commit()
 	})
@@ -187,7 +187,7 @@ func TestLingerEndsBeforeThePartitionIsAdded(t *testing.T) {
 		writeMarkers := r.session.holdMarkers()
 		r.begin()
 		p := r.produce(0, "v")
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		writeMarkers()
 		synctest.Wait()
 		p.require(1, nil)
@@ -205,17 +205,17 @@ func TestLingerEndsDuringTheSearch(t *testing.T) {
 		var slow atomic.Int32 // calls to the session that take a millisecond
 		r.session.onState = func() {
 			if slow.Add(-1) >= 0 {
-				pass(time.Millisecond)
+				time.Sleep(time.Millisecond) // the bubble's clock
 			}
 		}
 		r.begin()
 		p := r.produce(0, "a")
-		pass(2500 * time.Microsecond)
+		bubble.Pass(2500 * time.Microsecond)
 		p.produce(1, "b").produce(2, "c")
 		synctest.Wait()
 		r.session.closeGate() // from now on, each sink reads the session's state first
 		slow.Store(3)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		require.Negative(t, slow.Load())
 		p.require(3, nil)
 		r.commit()

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -26,7 +27,7 @@ func TestTopicCreatedLate(t *testing.T) {
 		r.begin()
 		p := r.produce(0, "a", "b")
 		time.AfterFunc(900*time.Millisecond, func() { r.cluster.set("t", 1, 1, 2, 1) })
-		pass(500 * time.Millisecond)
+		bubble.Pass(500 * time.Millisecond)
 		p.produce(0, "c")
 		r.commit()
 		p.require(3, nil)
@@ -104,7 +105,7 @@ func TestAbortDoesNotWaitForAnUnknownTopic(t *testing.T) {
 		r.cluster.remove("t")
 		r.begin()
 		p := r.produce(0, "a")
-		pass(100 * time.Millisecond)
+		bubble.Pass(100 * time.Millisecond)
 		begun := time.Now()
 		r.abort()
 		require.Zero(t, time.Since(begun))
@@ -211,7 +212,7 @@ func TestTopicRecreatedWhileAPartitionIsAdded(t *testing.T) {
 		p := r.produce(0, "a")
 		r.brokers.recreate("t", topicID(1), topicID(2))
 		r.cluster.set("t", 2, 1, 2, 1)
-		pass(time.Second)
+		bubble.Pass(time.Second)
 		writeMarkers()
 		r.commit()
 		p.require(1, nil)
@@ -233,7 +234,7 @@ func TestUnknownTopicRetriesResetAfterASuccess(t *testing.T) {
 		p := &promised{r: r}
 		for range 5 {
 			p.produce(0, "v")
-			pass(time.Second)
+			bubble.Pass(time.Second)
 		}
 		r.commit()
 		p.require(5, nil)
@@ -305,7 +306,7 @@ func TestOldMetadataProvesNothing(t *testing.T) {
 			r.brokers.first(2, reply{code: kerr.UnknownTopicOrPartition.Code})
 		}
 		p.produce(partition, "b")
-		pass(time.Minute)
+		bubble.Pass(time.Minute)
 		r.cluster.mu.Lock()
 		r.cluster.silent = false
 		r.cluster.mu.Unlock()

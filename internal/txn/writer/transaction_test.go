@@ -17,6 +17,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -380,7 +381,7 @@ func TestPromisesRunOnce(t *testing.T) {
 						r.src.Produce(bg, rec(int32(i%3), "v"), func(*kgo.Record, error) { runs[i].Add(1) }, true)
 					}
 				}()
-				pass(time.Duration(rng.IntN(20)) * time.Millisecond)
+				time.Sleep(time.Duration(rng.IntN(20)) * time.Millisecond) // the bubble's clock
 				if rng.IntN(2) == 0 || r.session.commit(bg) != nil {
 					r.abort()
 				}
@@ -389,7 +390,7 @@ func TestPromisesRunOnce(t *testing.T) {
 					require.EqualValues(t, 1, runs[i].Load(), "record %d", i)
 				}
 			}
-			pass(time.Second) // requests that were in flight
+			bubble.Pass(time.Second) // requests that were in flight
 		})
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 )
 
@@ -62,7 +63,7 @@ func TestErrorOfAWaitHasTheReason(t *testing.T) {
 				}
 				require.NotContains(t, err.Error(), "\n")
 				r.abort()
-				pass(time.Minute) // the late responses
+				bubble.Pass(time.Minute) // the late responses
 			})
 		})
 	}
@@ -75,9 +76,9 @@ func TestLongWaitsAreLogged(t *testing.T) {
 		problem.begin(r)
 		r.begin()
 		r.produce(0, "a")
-		pass(4 * time.Second)
+		bubble.Pass(4 * time.Second)
 		require.Empty(t, r.cluster.log.aboveDebug())
-		pass(8 * time.Second)
+		bubble.Pass(8 * time.Second)
 		lines := r.cluster.log.aboveDebug()
 		require.Len(t, lines, 1)
 		for _, part := range []string{"[WARN] still waiting for records to be written; transactional_id: fake", problem.text, `topic "t"`} {
