@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/state"
@@ -34,20 +35,12 @@ func fnv32a(key []byte) uint32 {
 	return h.Sum32()
 }
 
-// gokaPartitions has the results of sarama.NewCustomHashPartitioner(goka.DefaultHasher()) for six partitions, with
-// goka 1.1.14 and sarama 1.45.1. All hashes but those of carol, erin and heidi are negative as an int32, which is where
-// kgo's three hashers differ.
-var gokaPartitions = map[string]int32{
-	"alice": 5, "bob": 2, "carol": 2, "dave": 3, "erin": 1, "frank": 5,
-	"grace": 3, "heidi": 2, "ivan": 1, "judy": 1, "mallory": 3, "olivia": 1,
-}
-
 func TestALoopBesideGokasEmittersKeepsOneTotalPerKey(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		s := newTally(e)
 		s.table()
 		want := make(map[string]int)
-		for key, partition := range gokaPartitions {
+		for key, partition := range testkit.GokaPartitions {
 			s.put(&kgo.Record{Topic: s.changelog, Partition: partition, Key: []byte(key), Value: []byte("10")}) // goka's group table
 			s.click(partition, key)                                                                             // an emitter
 			s.put(&kgo.Record{Topic: "app-clicks", Key: []byte(key)})
@@ -68,7 +61,7 @@ func TestAdoptedGokaValuesAreFoundOnlyWithGokasPartitioner(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		s := newTally(e)
 		s.table()
-		for key, partition := range gokaPartitions {
+		for key, partition := range testkit.GokaPartitions {
 			s.put(&kgo.Record{Topic: s.changelog, Partition: partition, Key: []byte(key), Value: []byte("10")},
 				&kgo.Record{Topic: "app-clicks", Key: []byte(key)})
 		}
@@ -83,7 +76,7 @@ func TestAdoptedGokaValuesAreFoundOnlyWithGokasPartitioner(t *testing.T) {
 
 		moved, values := 0, make(map[string]int)
 		for _, r := range s.recordsOf(s.input) {
-			if r.Partition != gokaPartitions[string(r.Key)] {
+			if r.Partition != testkit.GokaPartitions[string(r.Key)] {
 				moved++
 			}
 		}
@@ -92,6 +85,6 @@ func TestAdoptedGokaValuesAreFoundOnlyWithGokasPartitioner(t *testing.T) {
 		}
 		require.Equal(t, isFollowed, moved == 0)
 		require.Equal(t, moved, values["1"], "totals that began again")
-		require.Equal(t, len(gokaPartitions)-moved, values["11"])
+		require.Equal(t, len(testkit.GokaPartitions)-moved, values["11"])
 	}, txntest.SeedTopics(6, "clicks", "app-clicks"))
 }

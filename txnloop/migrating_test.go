@@ -16,6 +16,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
@@ -159,13 +160,6 @@ func newBillingLoop(nc *netclient.Client, handle txnloop.Handler) (*txnloop.Loop
 	return txnloop.New(nc, orders, handle, txnloop.ProducerOpts(likeLibrdkafka))
 }
 
-// librdkafkaPartitions follows the rule of librdkafka's default partitioner for six partitions: a key's unsigned CRC-32
-// modulo their number. The checksums are zlib's. Some have the high bit set, which is where kgo's three hashers differ.
-var librdkafkaPartitions = map[string]int32{
-	"alice": 5, "bob": 2, "carol": 5, "dave": 2, "erin": 0, "frank": 5,
-	"grace": 3, "heidi": 2, "ivan": 2, "judy": 3, "mallory": 4, "olivia": 5,
-}
-
 func TestALoopThatReplacesConfluentKafkaGoJoinsItsGroupAndMovesNoKey(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
@@ -178,7 +172,7 @@ func TestALoopThatReplacesConfluentKafkaGoJoinsItsGroupAndMovesNoKey(t *testing.
 		require.NoError(t, err)
 		defer old.Close()
 		<-joined
-		for key := range librdkafkaPartitions {
+		for key := range testkit.LibrdkafkaPartitions {
 			require.NoError(t, old.ProduceSync(t.Context(), &kgo.Record{Topic: "orders", Key: []byte(key)}).FirstErr())
 		}
 
@@ -195,7 +189,7 @@ func TestALoopThatReplacesConfluentKafkaGoJoinsItsGroupAndMovesNoKey(t *testing.
 		for _, r := range records {
 			got[string(r.Key)] = r.Partition
 		}
-		require.Equal(t, librdkafkaPartitions, got)
+		require.Equal(t, testkit.LibrdkafkaPartitions, got)
 	}, txntest.SeedTopics(6, "balances"))
 }
 
