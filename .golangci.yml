@@ -214,7 +214,7 @@ linters:
         text: "ST1000|can be replaced by any"
         linters: [modernize, staticcheck]
       # The snippets of the manual omit error checks that would distract.
-      - path: (internal/doctest/.*_test\.go$|e2e/databases/snippets/)
+      - path: e2e/databases/snippets/
         linters: [errcheck, forbidigo, nilerr]
       # Tests may be long tables, and are not what is to be fast or secret.
       - path: (_test\.go$|internal/testkit/|e2e/|examples/internal/)

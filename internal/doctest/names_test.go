@@ -21,21 +21,31 @@ var (
 
 func isSeparator(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) }
 
-// goSource returns the text of all Go files of the repository, and their names.
-func goSource(t *testing.T) (text string, files map[string]bool) {
+// goFiles returns the text of each Go file of the repository, by its path.
+func goFiles(t *testing.T) map[string]string {
 	t.Helper()
-	var all strings.Builder
-	files = make(map[string]bool)
+	files := make(map[string]string)
 	require.NoError(t, filepath.WalkDir(root, func(path string, d fs.DirEntry, err error) error {
 		if err != nil || d.IsDir() || filepath.Ext(path) != ".go" {
 			return err
 		}
-		files[d.Name()] = true
 		text, err := os.ReadFile(path)
-		all.Write(text)
+		files[path] = string(text)
 		return err
 	}))
-	return all.String(), files
+	return files
+}
+
+// goSource returns the text of all Go files of the repository, and their names.
+func goSource(t *testing.T) (text string, names map[string]bool) {
+	t.Helper()
+	var all strings.Builder
+	names = make(map[string]bool)
+	for path, source := range goFiles(t) {
+		names[filepath.Base(path)] = true
+		all.WriteString(source)
+	}
+	return all.String(), names
 }
 
 // alternatives returns the paths that one with {a,b} stands for.

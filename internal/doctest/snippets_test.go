@@ -5,9 +5,11 @@ import (
 	"go/parser"
 	"go/token"
 	"go/types"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -15,23 +17,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-var goFence = regexp.MustCompile("(?s)```go(?:lang)?\\b[^\n]*\n(.*?)```")
+var (
+	goFence       = regexp.MustCompile("(?s)```go(?:lang)?\\b[^\n]*\n(.*?)```")
+	packageClause = regexp.MustCompile(`(?m)^package \w+$`)
+)
 
-// TestEverySnippetIsRun requires each Go block under docs/ to be a verbatim
-// copy of code that a test reaches. examples/readme_test.go covers the README.
+// TestEverySnippetIsRun requires each Go block under docs/ to be a verbatim copy of code that a test reaches, in
+// any package. examples/readme_test.go covers the README.
 func TestEverySnippetIsRun(t *testing.T) {
-	var sources []string
-	for _, dir := range []string{
-		"internal/doctest", "examples/billing", "examples/billing/order", "examples/billing/monitored", "examples/checkout",
-		"plugin/ktxnprom", "plugin/ktxnotel",
-		"e2e/databases/snippets", "e2e/databases/snippets/shop", "e2e/databases/snippets/testdata/ent", "cmd/ktxn-aws",
-		"examples/recipes/ratelimit", "examples/recipes/schemaregistry", "examples/recipes/retrytopic",
-		"examples/recipes/runningtotal", "examples/recipes/testingoutbox", "examples/recipes/fromsarama",
-		"examples/recipes/join", "examples/recipes/window", "examples/recipes/timeout", "examples/recipes/consumergroup",
-	} {
-		sources = append(sources, testedCode(t, readGoFiles(t, filepath.Join(root, dir))...))
-	}
-	tested := strings.Join(sources, "")
+	packages := goPackages(t)
 	found := 0
 	for name, page := range pages(t) {
 		if !strings.HasPrefix(name, "docs/") {
@@ -39,12 +33,44 @@ func TestEverySnippetIsRun(t *testing.T) {
 		}
 		for _, block := range goFence.FindAllStringSubmatch(page, -1) {
 			found++
-			if !strings.Contains(tested, "\n"+block[1]) {
-				t.Errorf("%s has a snippet that no test reaches; copy it to the page's test file in internal/doctest and call it from a test:\n%s", name, block[1])
+			isRun := slices.ContainsFunc(packages, func(p *goPackage) bool { return p.runs(t, "\n"+block[1]) })
+			if !isRun {
+				t.Errorf("%s has a snippet that no test reaches; copy it to the package of its subject and call it from a test:\n%s", name, block[1])
 			}
 		}
 	}
 	require.Greater(t, found, 15, "the search finds the snippets")
+}
+
+// goPackage has the files of one directory that have the same package clause.
+type goPackage struct {
+	sources []string
+	tested  string // the result of testedCode, once a snippet has been found in the sources
+}
+
+// goPackages returns the packages of all modules.
+func goPackages(t *testing.T) []*goPackage {
+	byName := make(map[string]*goPackage)
+	for path, source := range goFiles(t) {
+		name := filepath.Dir(path) + " " + packageClause.FindString(source)
+		if byName[name] == nil {
+			byName[name] = new(goPackage)
+		}
+		byName[name].sources = append(byName[name].sources, source)
+	}
+	return slices.Collect(maps.Values(byName))
+}
+
+// runs reports whether a test of the package reaches the snippet.
+func (p *goPackage) runs(t *testing.T, snippet string) bool {
+	hasSnippet := slices.ContainsFunc(p.sources, func(source string) bool { return strings.Contains("\n"+source, snippet) })
+	if !hasSnippet {
+		return false
+	}
+	if p.tested == "" {
+		p.tested = testedCode(t, p.sources...)
+	}
+	return strings.Contains(p.tested, snippet)
 }
 
 func TestCodeThatOnlyCompilesIsNotTested(t *testing.T) {
