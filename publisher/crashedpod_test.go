@@ -1,4 +1,4 @@
-package state_test
+package publisher_test
 
 import (
 	"testing"
