@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -13,6 +12,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -60,13 +60,11 @@ func newKit(t *testing.T, b testkit.Backend) *kit {
 // expires only once every goroutine waits.
 func inBubble(t *testing.T, test func(t *testing.T, k *kit)) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		c := txntest.NewCluster(t, txntest.InMemory(), txntest.SeedTopics(parts, "t"))
-		k := &kit{Kit: &testkit.Kit{T: t, Seeds: c.ListenAddrs(), Topic: "t", Dial: testkit.DialerOf(t, c.Opts())}}
-		k.NewNet()
+	bubble.WithKit(t, func(base *testkit.Kit, _ *txntest.Cluster) {
+		k := &kit{Kit: base}
 		k.nc, k.raw = k.client(), k.Kgo()
-		test(t, k)
-	})
+		test(k.T, k)
+	}, txntest.SeedTopics(parts, "t"))
 }
 
 func (k *kit) client(opts ...kgo.Opt) *netclient.Client {

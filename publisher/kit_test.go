@@ -45,14 +45,12 @@ type kit struct {
 
 func inBubble(t *testing.T, test func(*kit), opts ...txntest.Opt) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		opts = append(opts, txntest.InMemory(), txntest.SeedTopics(partitions, "t", "other"))
-		k := &kit{cluster: txntest.NewCluster(t, opts...)}
-		k.Kit = &testkit.Kit{T: t, Seeds: k.cluster.ListenAddrs(), Topic: "t", Dial: testkit.DialerOf(t, k.cluster.Opts())}
+	bubble.WithKit(t, func(base *testkit.Kit, cluster *txntest.Cluster) {
+		k := &kit{Kit: base, cluster: cluster}
 		k.NewNet(faultnet.WithoutLog())
 		k.nc = k.Client(kgo.WithLogger(&k.log), kgo.WithHooks(k))
 		test(k)
-	})
+	}, append(opts, txntest.SeedTopics(partitions, "t", "other"))...)
 }
 
 // inBothVersions runs a test under transaction versions 0 and 2.

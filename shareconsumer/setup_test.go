@@ -3,7 +3,6 @@ package shareconsumer_test
 import (
 	"context"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -23,12 +22,7 @@ import (
 func inBubble(t *testing.T, test func(*testkit.Kit)) {
 	t.Helper()
 	t.Parallel()
-	synctest.Test(t, func(t *testing.T) {
-		c := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(3))
-		k := &testkit.Kit{T: t, Seeds: c.ListenAddrs(), Dial: testkit.DialerOf(t, c.Opts())}
-		k.NewNet()
-		test(k)
-	})
+	bubble.WithKit(t, func(k *testkit.Kit, _ *txntest.Cluster) { test(k) }, txntest.NumBrokers(3))
 }
 
 // waitsFor checks that a call lasts as long as a fault, or as its context if that is shorter.

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,6 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txntest"
@@ -45,16 +45,13 @@ func inBubble(t *testing.T, test func(*kit), configs ...string) {
 // withCleaner is inBubble with another interval of compaction.
 func withCleaner(t *testing.T, interval time.Duration, test func(*kit), configs ...string) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) {
-		c := txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(2),
-			txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"log.cleaner.backoff.ms": strconv.FormatInt(interval.Milliseconds(), 10)})))
-		base := &testkit.Kit{T: t, Seeds: c.ListenAddrs(), Topic: "t", Dial: testkit.DialerOf(t, c.Opts())}
-		base.NewNet()
+	cleaner := kfake.BrokerConfigs(map[string]string{"log.cleaner.backoff.ms": strconv.FormatInt(interval.Milliseconds(), 10)})
+	bubble.WithKit(t, func(base *testkit.Kit, cluster *txntest.Cluster) {
 		k := newKit(base)
-		k.cluster = c
+		k.cluster = cluster
 		k.createTopic(configs...)
 		test(k)
-	})
+	}, txntest.NumBrokers(2), txntest.KfakeOpts(cleaner))
 }
 
 func (k *kit) admin() *kadm.Client { return kadm.NewClient(k.writer) }

@@ -2,6 +2,7 @@
 // a topic, a fault-injecting network and clients. The subpackages provide the parts:
 //
 //   - tier decides which tests run
+//   - bubble runs a test on an embedded cluster with a simulated clock
 //   - kafkatest runs a real Kafka
 //   - dbtest runs real database servers
 //   - faultnet is a network that breaks at a chosen request

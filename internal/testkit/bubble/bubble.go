@@ -1,6 +1,6 @@
 // Package bubble runs a test inside testing/synctest, where waiting takes no real time. An [Env] is a cluster in
-// memory with the topics that the manual's examples use. A test that needs a network with faults, or must also
-// run on a real Kafka, takes a testkit.Kit instead.
+// memory with the topics that the manual's examples use. A test that needs a network with faults, or shares its
+// helpers with tests on a real Kafka, uses [WithKit] instead.
 package bubble
 
 import (
@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -44,6 +45,17 @@ func Run(t *testing.T, test func(*testing.T, *Env), opts ...txntest.Opt) {
 		require.NoError(t, err)
 		t.Cleanup(nc.Close)
 		test(t, &Env{t, cluster, nc})
+	})
+}
+
+// WithKit calls test in a new bubble, with a kit on a cluster that has only what opts give it. The kit's Topic is "t".
+func WithKit(t *testing.T, test func(*testkit.Kit, *txntest.Cluster), opts ...txntest.Opt) {
+	t.Helper()
+	synctest.Test(t, func(t *testing.T) {
+		cluster := txntest.NewCluster(t, slices.Concat(opts, []txntest.Opt{txntest.InMemory()})...)
+		k := &testkit.Kit{T: t, Seeds: cluster.ListenAddrs(), Topic: "t", Dial: testkit.DialerOf(t, cluster.Opts())}
+		k.NewNet()
+		test(k, cluster)
 	})
 }
 
