@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -82,6 +83,7 @@ func TestConsumeSharedOutlastsAnOutageOfItsDestination(t *testing.T) {
 			if err := upload(); err != nil {
 				return err
 			}
+			assert.EqualValues(t, 1, r.DeliveryCount(), "the consumer has held the record")
 			uploaded = append(uploaded, string(r.Value))
 			return nil
 		}))

@@ -11,6 +11,7 @@ import (
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -192,4 +193,18 @@ func isClosed(c <-chan struct{}) bool {
 	default:
 		return false
 	}
+}
+
+func TestRowIsSentAgainIfTheCoordinatorRejectsItsCommit(t *testing.T) {
+	s := newShop(t, dbtest.SQLite)
+	s.add(1)
+	p := s.start()
+	p.awaitRows(0)
+	abort := s.cluster.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.TransactionAbortable.Code})
+	s.add(1)
+	s.verify()
+	require.Equal(t, 1, abort.Hits())
+	all, err := readback.All(t.Context(), s.clientOpts, s.topic)
+	require.NoError(t, err)
+	require.Len(t, all, 3, "the aborted copy is in the log too")
 }
