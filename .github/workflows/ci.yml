@@ -31,15 +31,10 @@ jobs:
       - run: .ci/lint
       - run: ./test -short
 
-  # Together, this job and the next run all that .ci/run does.
-  checks:
-    if: &merging github.event_name == 'pull_request' || github.event_name == 'merge_group'
+  gate:
+    if: github.event_name == 'pull_request' || github.event_name == 'merge_group'
     runs-on: ubuntu-latest
-    timeout-minutes: 40
-    strategy:
-      fail-fast: false
-      matrix:
-        part: [checks, test]
+    timeout-minutes: 90
     steps:
       - *checkout
       - *go
@@ -49,23 +44,7 @@ jobs:
           distribution: temurin
           java-version: "17"
           cache: maven
-      - run: .ci/run ${{ matrix.part }}
-
-  all:
-    if: *merging
-    runs-on: ubuntu-latest
-    timeout-minutes: 40
-    strategy:
-      fail-fast: false
-      matrix:
-        shard: [1, 2, 3, 4]
-    steps:
-      - *checkout
-      - *go
-      - *java
-      - run: .ci/prometheus
-      - run: .ci/databases
-      - run: ./test -all -shard=${{ matrix.shard }}/4
+      - run: .ci/run
 
   nightly:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
@@ -74,7 +53,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [audit, all, load, jitter, random, fuzz, torture, once, aging, mutants, databases, mysql, kafka-2.8, kafka-3.3, kafka-4.0.0, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
+        group: [audit, all, coverage, load, jitter, random, fuzz, torture, once, aging, mutants, databases, mysql, kafka-2.8, kafka-3.3, kafka-4.0.0, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
     steps:
       - *checkout
       - *go

@@ -51,26 +51,31 @@ func TestScriptShowsItsUsage(t *testing.T) {
 }
 
 // fakeGo stands for the go command. It prints the arguments of go test, and builds tools that only pass them on.
+// Its tests reach the cases in REACHED.
 const fakeGo = `#!/bin/sh
 case $1 in
-  test) echo "go $*" ;;
+  test) echo "go $*"; [ -z "$REACHED" ] || echo "$REACHED" >>"$KTXN_SKIPPED" ;;
   install) printf '#!/bin/sh\ncat' >"$GOBIN/gotestsum"; chmod +x "$GOBIN/gotestsum" ;;
-  build) printf '#!/bin/sh\necho supervised; shift 2; "$@"' >"$4/kafkatest"; chmod +x "$4/kafkatest" ;;
+  build) printf '#!/bin/sh\necho supervised; shift 2; "$@"' >"$3/kafkatest"; chmod +x "$3/kafkatest" ;;
   list) printf 'github.com/ktxn/ktxn/%s\n' state examples/totals bench/report e2e ;;
 esac`
 
-func TestScriptRunsLessOnlyWithShort(t *testing.T) {
+func useFakeGo(t *testing.T) {
 	bin := t.TempDir()
 	require.NoError(t, os.WriteFile(filepath.Join(bin, "go"), []byte(fakeGo), 0o700))
 	t.Setenv("PATH", bin+string(filepath.ListSeparator)+os.Getenv("PATH"))
 	t.Setenv("COVERPROFILE", "")
+}
+
+func TestScriptRunsLessOnlyWithShort(t *testing.T) {
+	useFakeGo(t)
 	for _, want := range []struct {
 		args, seed, seeds       string
 		isSupervised, usesCache bool
 		lastPackage             string
 	}{
 		{args: "", isSupervised: true, lastPackage: "work"},
-		{args: "-gate", isSupervised: true, lastPackage: "work"},
+		{args: "-all", isSupervised: true, lastPackage: "work"},
 		{args: "-short", usesCache: true, lastPackage: "github.com/ktxn/ktxn/state"},
 		{args: "-short", seed: "17", usesCache: true, lastPackage: "github.com/ktxn/ktxn/state"},
 		{args: "-short", seed: "fresh", lastPackage: "github.com/ktxn/ktxn/state"},
@@ -86,6 +91,23 @@ func TestScriptRunsLessOnlyWithShort(t *testing.T) {
 		assert.Equal(t, want.usesCache, !strings.Contains(out, "-count=1"), out)
 		assert.Contains(t, out, " "+want.lastPackage+"\n")
 	}
+}
+
+func TestScriptRunsEverySkippedCaseOrFails(t *testing.T) {
+	useFakeGo(t)
+	const cases = "e2e TestA/kafka\nstate TestB"
+	skipped := filepath.Join(t.TempDir(), "skipped")
+	require.NoError(t, os.WriteFile(skipped, []byte(cases+"\n"), 0o600))
+
+	t.Setenv("REACHED", cases)
+	out, code := script(t, "-skipped="+skipped)
+	require.Zero(t, code, out)
+	require.Contains(t, out, "1h github.com/ktxn/ktxn/state github.com/ktxn/ktxn/e2e\n", "only their packages")
+
+	t.Setenv("REACHED", "state TestB")
+	out, code = script(t, "-skipped="+skipped)
+	require.Equal(t, 1, code, out)
+	require.Contains(t, out, "\ne2e TestA/kafka\nThese cases have not run")
 }
 
 func TestScriptSumsUpTheRun(t *testing.T) {

@@ -18,12 +18,13 @@ import (
 	_ "modernc.org/sqlite"
 
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txntest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(dbtest.Main(m)) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(dbtest.Main(tier.Main(m))) }
 
 // patience is well above the minute for which a relay may put off counting its rows.
 const patience = 3 * time.Minute

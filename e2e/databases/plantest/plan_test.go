@@ -23,11 +23,12 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txntest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(dbtest.Main(m)) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(dbtest.Main(tier.Main(m))) }
 
 var backlog = flag.Int("backlog", 100_000, "rows that arrive together")
 

@@ -14,6 +14,7 @@ import (
 
 	"github.com/ktxn/ktxn/inbox"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txntest"
@@ -21,7 +22,7 @@ import (
 
 func TestMain(m *testing.M) {
 	// GORM's cache of prepared statements has a goroutine that cannot be stopped.
-	goleak.VerifyTestMain(dbtest.Main(m), goleak.IgnoreTopFunction("gorm.io/gorm/internal/lru.NewLRU[...].func1"))
+	goleak.VerifyTestMain(dbtest.Main(tier.Main(m)), goleak.IgnoreTopFunction("gorm.io/gorm/internal/lru.NewLRU[...].func1"))
 }
 
 var (

@@ -21,6 +21,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"go.uber.org/goleak"
 
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -31,7 +32,7 @@ func TestMain(m *testing.M) {
 		main()
 		return
 	}
-	goleak.VerifyTestMain(m)
+	goleak.VerifyTestMain(tier.Main(m))
 }
 
 // process is a child that serves HTTP on a port of its choice.

@@ -25,7 +25,7 @@ var alertName = regexp.MustCompile(`alert: (\w+)`)
 // lookUp returns the path of one of Prometheus's programs.
 func lookUp(t *testing.T, program string) string {
 	t.Helper()
-	tier.NeedsServer(t)
+	tier.NeedsSharedServer(t)
 	path, err := exec.LookPath(program)
 	if err != nil {
 		end := t.Skipf

@@ -39,7 +39,9 @@ var shared = struct {
 // has no servers. If the server is not installed, it skips the test too, or fails it if the environment variable CI is set.
 func New(tb testing.TB, k Kind) Database {
 	tb.Helper()
-	needs(tb, k)
+	if k != SQLite {
+		tier.NeedsSharedServer(tb)
+	}
 	shared.Lock()
 	defer shared.Unlock()
 	if shared.servers[k] == nil {
@@ -55,17 +57,12 @@ func New(tb testing.TB, k Kind) Database {
 // Own starts a server for a test that kills it. It skips like [New].
 func Own(tb testing.TB, k Kind) *Server {
 	tb.Helper()
-	needs(tb, k)
+	if k != SQLite {
+		tier.NeedsOwnServer(tb)
+	}
 	s := start(tb, k)
 	tb.Cleanup(s.Close)
 	return s
-}
-
-func needs(tb testing.TB, k Kind) {
-	tb.Helper()
-	if k != SQLite {
-		tier.NeedsServer(tb)
-	}
 }
 
 func start(tb testing.TB, k Kind) *Server {

@@ -27,7 +27,7 @@ func Shared(tb testing.TB, spec Spec) *Cluster {
 	if spec == Latest() {
 		tier.NeedsTheNode(tb)
 	} else {
-		tier.NeedsServer(tb)
+		tier.NeedsSharedServer(tb)
 	}
 	spec = requireSpec(tb, spec)
 	ctx, cancel := untilTooLate(tb)
@@ -42,7 +42,7 @@ func Shared(tb testing.TB, spec Spec) *Cluster {
 // fails, it logs the last lines of the nodes' logs. See [Require] for when the test is skipped.
 func Own(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
-	tier.NeedsServer(tb)
+	tier.NeedsOwnServer(tb)
 	spec = requireSpec(tb, spec)
 	ctx, cancel := untilTooLate(tb)
 	defer cancel()
@@ -65,13 +65,13 @@ func Own(tb testing.TB, spec Spec) *Cluster {
 	return c
 }
 
-// Require skips the test if its tier has no servers, if Java or Maven is missing, or if go test's default timeout
+// Require skips the test if its tier lets no test start a server of its own, if Java or Maven is missing, or if go test's default timeout
 // is near. If the environment variable CI is set, the last two fail the test instead, so that a misconfigured
 // runner cannot pass without a broker. Shared and Own do the same. If KTXN_KAFKA_VERSION is set, they also
 // skip a test whose Spec names another release, or needs a feature that the chosen one lacks.
 func Require(tb testing.TB) {
 	tb.Helper()
-	tier.NeedsServer(tb)
+	tier.NeedsOwnServer(tb)
 	requireTools(tb)
 }
 

@@ -8,10 +8,6 @@ import (
 	"sync"
 )
 
-// thirdBackend begins the name of a subtest that repeats its test on Kafka 3.9. The gate runs the same
-// requests on the latest Kafka with transaction version 0, or embedded.
-const thirdBackend = "kafka_3.9"
-
 // list has test functions by their package's directory.
 type list map[string][]string
 
@@ -43,9 +39,9 @@ var mainFeatures = list{
 	"examples/twophase": {"TestRealKafka"},
 }
 
-// longScenarios run in the Standard tier, but neither with -short nor in the gate's run with the race detector. A
-// test belongs here if it needs no server, takes seconds of CPU, and a shorter one runs the same goroutines.
-var longScenarios = list{
+// longTests run in every tier but Short, so the gate runs them without the race detector. A test belongs here if it
+// waits on the real clock for five seconds or more, or takes seconds of CPU while a shorter one runs the same goroutines.
+var longTests = list{
 	"txnloop": {
 		"TestAllBrokersAreDownForMinutes",
 		"TestBacklogBesideALivePartitionIsFetchedOnce",
@@ -57,6 +53,7 @@ var longScenarios = list{
 		"TestManyFailingSharePartitionsDelayNoOther",
 		"TestOutageCausesNoDeadLetters",
 		"TestPrefetchedLastDeliveriesOutliveTheirLocks",
+		"TestSearchForDroppedRecordsNeedsAQuotaOfThreeTimesTheInput",
 		"TestShareLoopGetsPastAThousandBadRecordsInARow",
 		"TestSlowProgressOnABacklogIsHealthy",
 		"TestTwentyPausesCostARecordAtMostOneDelivery",
@@ -67,11 +64,7 @@ var longScenarios = list{
 		"TestSinkWithAPrimaryKeyGetsPastARunAcrossTheEndOfTheWindow",
 	},
 	"txnloop/internal/scorecard": {"TestBadRecords", "TestLiveHeapStaysWithinTheDocumentedLimit", "TestScorecard"},
-	"internal/doctest": {
-		"TestBrokerOutageDuringACommitLeavesOneOutput",
-		"TestDuplicateThatWaitsOutALongWeekendIsDropped",
-		"TestSearchForDroppedRecordsNeedsAQuotaOfThreeTimesTheInput",
-	},
+	"state":                      {"TestBrokerOutageDuringACommitLeavesOneOutput", "TestDuplicateThatWaitsOutALongWeekendIsDropped"},
 	"txnsession": {
 		"TestBeginAvoidsTheLastEpochOnKafka40",
 		"TestCommitAtTheLastEpoch",
@@ -80,58 +73,24 @@ var longScenarios = list{
 		"TestTransactionAtEpoch32767",
 	},
 	"publisher":     {"TestErrorsNameAnOutageOfAllBrokers", "TestHeapOfBlockedCallersStaysWithinTheDocumentedLimit"},
-	"txntest":       {"TestLastEpochs"},
-	"shareconsumer": {"TestTrimmedLogRetainsCommittedClaims"},
+	"txntest":       {"TestFetchOverQuota", "TestLastEpochs"},
+	"shareconsumer": {"TestExactlyOnce", "TestTrimmedLogRetainsCommittedClaims"},
 	"internal/share/claimlog": {
 		"TestEachRuleIsNeeded",
 		"TestHeldFloorCommitsNoRecordTwice",
 		"TestOneRecordIsCommittedOnceInEveryOrder",
 	},
-}
-
-// longWaits run in every tier but Short. A test belongs here if it waits on the real clock for five seconds or more.
-var longWaits = list{
 	"cmd/ktxn": {
 		"TestHangingExaminesTheTopicsAndOffsetsOfAGroup",
 		"TestReassignStopsAtATransactionThatMayHideALaterCopy",
 		"TestRerunLeavesALaterTransactionOpen",
 	},
 	"internal/kafka/transport": {"TestLongRetries"},
-	"shareconsumer":            {"TestExactlyOnce"},
-	"txntest":                  {"TestFetchOverQuota"},
 }
 
-// longServerWaits run only in the All tier. A test belongs here if it checks advice to users rather than code that a
-// change could break, and either waits for one of a real server's default timers or needs brokers of its own.
+// longServerWaits run only in the All tier. A test belongs here if it waits for one of a shared server's default timers.
 var longServerWaits = list{
-	"cmd/ktxn": {
-		"TestAbortedTransactionDiscardsADelayedCopyOfOffsetsOnKafka28",
-		"TestAbortingADelayedCopyOfOffsetsKeepsTheGroupsProgress",
-		"TestKafkasToolDiscardsACommitThatRepairWouldKeep",
-		"TestKafkasToolResetsATablesOffsetsAsTheManualSays",
-		"TestTransactionAtEpoch32767NeedsKafkasToolOrAnUpgrade",
-	},
-	"e2e": {
-		"TestAdvisedPauseBetweenCoordinatorMovesKeepsATransactionWhole",
-		"TestCommandsOfTheGuideGrantTheACLsOfTheRepair",
-		"TestLoweredTransactionVersionBlocksAnIDThatHasUsedTV2",
-		"TestReplicatedTopicLosesNoMarkerWhenBrokersRestartOneAtATime",
-	},
-	"examples/checkout":              {"TestOperatorCanTellFailuresApart"},
-	"examples/recipes/consumergroup": {"TestBillsAreExactOnKafkaThroughFaultsRebalancesAndAKill"},
-	"internal/doctest": {
-		"TestAShareGroupContinuesAtAConsumerGroupsFinalOffsets",
-		"TestBrokerDeadLettersARecordThatAClaimHasCommitted",
-		"TestKafkasScriptsSetUpAndRewindAShareGroup",
-		"TestSlowConsumerOnKafka41NeedsBatchesAndFetchesThatFitALock",
-	},
-	"shareconsumer": {"TestGroupContinuesOnceItsTruncatedClaimLogIsRecreated"},
-	"state": {
-		"TestAdviceAboutTheCleanupPolicyHoldsOnKafka",
-		"TestTombstonesMustOutlastABrokersDowntime",
-		"TestViewWithSmallFetchesOnKafka28ReadsAllPartitionsOnlyWithoutFetchSessions",
-	},
-	"txnloop": {"TestLargestMetadataSettingHoldsEightTimesTheGaps"},
+	"shareconsumer": {"TestSlowConsumerOnKafka41NeedsBatchesAndFetchesThatFitALock"},
 }
 
 // isListed reports whether l has the function of a test or subtest of this package.

@@ -45,36 +45,55 @@ func setFlag(t *testing.T, name, value string) {
 	require.NoError(t, f.Set(value))
 }
 
+const here = "internal/testkit/tier"
+
+// enter selects a tier for the rest of the test, and returns the file in which it notes cases.
+func enter(t *testing.T, tier, only, short, run string) (notes string) {
+	t.Helper()
+	notes = filepath.Join(t.TempDir(), "notes")
+	require.NoError(t, os.WriteFile(notes, nil, 0o600))
+	t.Setenv(env, tier)
+	t.Setenv(onlyEnv, only)
+	t.Setenv(notesEnv, notes)
+	setFlag(t, "test.short", short)
+	setFlag(t, "test.run", run)
+	return notes
+}
+
 func TestWhatEachTierRuns(t *testing.T) {
-	const here = "internal/testkit/tier"
-	mainFeatures[here], longScenarios[here] = []string{"TestMainFeature"}, []string{"TestLong", "TestLonger"}
-	longWaits[here] = []string{"TestWait"}
-	t.Cleanup(func() { delete(mainFeatures, here); delete(longScenarios, here); delete(longWaits, here) })
+	mainFeatures[here], longTests[here] = []string{"TestMainFeature"}, []string{"TestLong", "TestLonger"}
+	longServerWaits[here] = []string{"TestWait"}
+	t.Cleanup(func() { delete(mainFeatures, here); delete(longTests, here); delete(longServerWaits, here) })
+	const shared = here + " TestMainFeature/TV0\n" + here + " TestOther/kafka\n"
 	for name, want := range map[string]struct {
-		tier, short, run string
-		// a main feature on the node and elsewhere, another test on the node, and the third backend
+		tier, only, short, run string
+		// a main feature on the node and on another shared one, another test on the node, a long wait, and an own server
 		servers string
+		notes   string
 		seeds   uint64
 		cells   int
 		skip    string
 	}{
-		"short":        {"", "true", "", "skip,skip,skip,skip", 20, 10, "^(TestLong|TestLonger|TestWait)$|Mine"},
-		"standard":     {"", "false", "", "run,skip,skip,skip", 200, 70, "Mine"},
-		"gate":         {"gate", "false", "", "run,run,run,skip", 20, 10, "^(TestLong|TestLonger)$|Mine"},
-		"all":          {"all", "false", "", "run,run,run,run", 200, 70, "Mine"},
-		"named":        {"gate", "false", "Test", "run,run,run,run", 200, 70, "Mine"},
-		"named, short": {"", "true", "Test", "skip,skip,skip,skip", 200, 70, "Mine"},
+		"short":        {"", "", "true", "", "skip,skip,skip,skip,skip", "", 20, 10, "^(TestLong|TestLonger)$|Mine"},
+		"standard":     {"", "", "false", "", "run,skip,skip,skip,skip", shared, 200, 70, "Mine"},
+		"skipped":      {"", "file", "false", "Test", "run,run,run,skip,skip", here + " TestMainFeature/kafka\n" + shared, 200, 70, "Mine"},
+		"all":          {"all", "", "false", "", "run,run,run,run,run", "", 200, 70, "Mine"},
+		"named":        {"", "", "false", "Test", "run,run,run,run,run", "", 200, 70, "Mine"},
+		"named, short": {"", "", "true", "Test", "skip,skip,skip,skip,skip", "", 200, 70, "Mine"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			t.Setenv(env, want.tier)
-			setFlag(t, "test.short", want.short)
-			setFlag(t, "test.run", want.run)
+			notes := enter(t, want.tier, want.only, want.short, want.run)
 			setFlag(t, "test.skip", "Mine")
 			assert.Equal(t, want.servers, strings.Join([]string{
-				resultOf(t, NeedsTheNode, "TestMainFeature/kafka"), resultOf(t, NeedsServer, "TestMainFeature/kafka_TV0"),
-				resultOf(t, NeedsTheNode, "TestOther/kafka"), resultOf(t, NeedsServer, "TestOther/kafka_3.9,_eager"),
+				resultOf(t, NeedsTheNode, "TestMainFeature/kafka"),
+				resultOf(t, NeedsSharedServer, "TestMainFeature/TV0"),
+				resultOf(t, NeedsTheNode, "TestOther/kafka"),
+				resultOf(t, NeedsTheNode, "TestWait/kafka"),
+				resultOf(t, NeedsOwnServer, "TestKill"),
 			}, ","))
-			assert.Equal(t, "fail", resultOf(t, NeedsTheNode, "TestLong/kafka"))
+			noted, err := os.ReadFile(notes)
+			require.NoError(t, err)
+			assert.Equal(t, want.notes, string(noted))
 			assert.Equal(t, want.seeds, Seeds(200))
 			assert.Len(t, Cells(make([]int, 70)), want.cells)
 			skipLongTests()
@@ -83,28 +102,27 @@ func TestWhatEachTierRuns(t *testing.T) {
 	}
 }
 
-func TestOnlyTheAllTierWaitsLongForAServer(t *testing.T) {
-	const here = "internal/testkit/tier"
-	longServerWaits[here] = []string{"TestServerWait"}
-	t.Cleanup(func() { delete(longServerWaits, here) })
-	setFlag(t, "test.short", "false")
-	setFlag(t, "test.run", "")
-	for tier, want := range map[string]string{"": "skip", "gate": "skip", "all": "run"} {
-		t.Setenv(env, tier)
-		assert.Equal(t, want, resultOf(t, NeedsServer, "TestServerWait"), "tier %q", tier)
-	}
+func TestSkippedTierRunsExactlyTheNotedCasesOfItsPackage(t *testing.T) {
+	only := filepath.Join(t.TempDir(), "only")
+	noted := here + " TestA/kafka_4.4/a|b_(c)\n" + here + "/other TestB\n" + here + " TestC\n"
+	require.NoError(t, os.WriteFile(only, []byte(noted), 0o600))
+	enter(t, "", only, "false", "")
+	runOnlyNotedCases()
+	require.Equal(t, `^TestA$/^kafka_4\.4$/^a\|b_\(c\)$|^TestC$`, flag.Lookup("test.run").Value.String())
+
+	setFlag(t, "test.run", "TestChild") // as a test that starts its own binary does
+	runOnlyNotedCases()
+	require.Equal(t, "TestChild", flag.Lookup("test.run").Value.String())
 }
 
 func TestUnknownTierRunsNothing(t *testing.T) {
-	t.Setenv(env, "al")
-	setFlag(t, "test.short", "false")
-	setFlag(t, "test.run", "")
+	enter(t, "al", "", "false", "")
 	require.Panics(t, func() { current() })
 }
 
 // After a test is renamed, its feature would silently lose the real broker.
 func TestListedTestsExist(t *testing.T) {
-	for _, l := range []list{mainFeatures, longScenarios, longWaits, longServerWaits} {
+	for _, l := range []list{mainFeatures, longTests, longServerWaits} {
 		require.NotEmpty(t, l)
 		for dir, functions := range l {
 			files, err := filepath.Glob(filepath.Join("../../..", dir, "*_test.go"))

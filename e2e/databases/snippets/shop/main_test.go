@@ -24,12 +24,13 @@ import (
 	"github.com/ktxn/ktxn/e2e/databases/snippets"
 	"github.com/ktxn/ktxn/inbox"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/txnloop/txnlooptest"
 	"github.com/ktxn/ktxn/txntest"
 )
 
-func TestMain(m *testing.M) { goleak.VerifyTestMain(dbtest.Main(m)) }
+func TestMain(m *testing.M) { goleak.VerifyTestMain(dbtest.Main(tier.Main(m))) }
 
 func TestPageHasTheWholeProgram(t *testing.T) {
 	source, err := os.ReadFile("main.go")
