@@ -216,6 +216,12 @@ linters:
       # The snippets of the manual omit error checks that would distract.
       - path: e2e/databases/snippets/
         linters: [errcheck, forbidigo, nilerr]
+      - path: txnsession/.*_test\.go$
+        source: defer tx\.Rollback\(\)|fmt\.Println\(l\)
+        linters: [errcheck, forbidigo]
+      # These recipes return nil at a shutdown, show a worker's loop in one function, and share setUpGroup with a guide.
+      - path: examples/recipes/sessions/
+        linters: [gocognit, nilerr, unparam]
       # Tests may be long tables, and are not what is to be fast or secret.
       - path: (_test\.go$|internal/testkit/|e2e/|examples/internal/)
         linters: [dupl, errchkjson, funlen, gocognit, gosec, inamedparam, nilnil, noctx, perfsprint, prealloc, thelper, unparam]
