@@ -1,5 +1,6 @@
 # Sums up the output of go test -json for ./test. With -v show=progress, it prints how far the run is. With
-# -v show=skips, it prints how many tests were skipped for each reason.
+# -v show=skips, it prints how many tests were skipped for each reason. With -v show=started, it prints the
+# directory and the name of each test that has started.
 
 function field(name) {
   if (!match($0, "\"" name "\":\"([^\"\\\\]|\\\\.)*\"")) return ""
@@ -15,6 +16,13 @@ function field(name) {
   next
 }
 
+/"Action":"run"/ && show == "started" {
+  pkg = field("Package"); test = field("Test")
+  sub(/^github\.com\/ktxn\/ktxn\//, "", pkg)
+  gsub(/\\u003c/, "<", test); gsub(/\\u003e/, ">", test); gsub(/\\u0026/, "\\&", test); gsub(/\\"/, "\"", test)
+  print pkg, test
+}
+
 /"Action":"start"/ { started[++packages] = field("Package") }
 
 /"Action":"(pass|fail|skip)"/ {
@@ -25,6 +33,7 @@ function field(name) {
 }
 
 END {
+  if (show == "started") exit
   if (show == "skips") {
     for (reason in skips) printf "%5d skipped: %s\n", skips[reason], reason | "sort -rn"
     exit

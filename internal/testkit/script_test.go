@@ -51,10 +51,10 @@ func TestScriptShowsItsUsage(t *testing.T) {
 }
 
 // fakeGo stands for the go command. It prints the arguments of go test, and builds tools that only pass them on.
-// Its tests reach the cases in REACHED.
+// Its go test also prints the variable EVENTS.
 const fakeGo = `#!/bin/sh
 case $1 in
-  test) echo "go $*"; [ -z "$REACHED" ] || echo "$REACHED" >>"$KTXN_SKIPPED" ;;
+  test) echo "go $*"; printf '%s' "$EVENTS" ;;
   install) printf '#!/bin/sh\ncat' >"$GOBIN/gotestsum"; chmod +x "$GOBIN/gotestsum" ;;
   build) printf '#!/bin/sh\necho supervised; shift 2; "$@"' >"$3/kafkatest"; chmod +x "$3/kafkatest" ;;
   list) printf 'github.com/ktxn/ktxn/%s\n' state examples/totals bench/report e2e ;;
@@ -95,19 +95,23 @@ func TestScriptRunsLessOnlyWithShort(t *testing.T) {
 
 func TestScriptRunsEverySkippedCaseOrFails(t *testing.T) {
 	useFakeGo(t)
-	const cases = "e2e TestA/kafka\nstate TestB"
+	const (
+		startsA = `{"Action":"run","Package":"github.com/ktxn/ktxn/e2e","Test":"TestA/\"1\"\u003c2\u00263"}` + "\n"
+		startsB = `{"Action":"run","Package":"github.com/ktxn/ktxn/state","Test":"TestB"}` + "\n"
+		caseA   = `e2e TestA/"1"<2&3` + "\n"
+	)
 	skipped := filepath.Join(t.TempDir(), "skipped")
-	require.NoError(t, os.WriteFile(skipped, []byte(cases+"\n"), 0o600))
+	require.NoError(t, os.WriteFile(skipped, []byte(caseA+"state TestB\n"), 0o600))
 
-	t.Setenv("REACHED", cases)
+	t.Setenv("EVENTS", startsA+startsB)
 	out, code := script(t, "-skipped="+skipped)
 	require.Zero(t, code, out)
 	require.Contains(t, out, "1h github.com/ktxn/ktxn/state github.com/ktxn/ktxn/e2e\n", "only their packages")
 
-	t.Setenv("REACHED", "state TestB")
+	t.Setenv("EVENTS", startsB)
 	out, code = script(t, "-skipped="+skipped)
 	require.Equal(t, 1, code, out)
-	require.Contains(t, out, "\ne2e TestA/kafka\nThese cases have not run")
+	require.Contains(t, out, "\n"+caseA+"These cases have not run")
 }
 
 func TestScriptSumsUpTheRun(t *testing.T) {

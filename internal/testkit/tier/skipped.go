@@ -11,7 +11,7 @@ import (
 
 // Each of these variables names a file with a line for each case: its package's directory, a space and its name.
 const (
-	// notesEnv is where the Standard and Skipped tiers note the cases that ask for a shared server.
+	// notesEnv is where the Standard tier notes the cases that it skips for lack of a shared server.
 	notesEnv = "KTXN_SKIPPED"
 	// onlyEnv selects the Skipped tier, and has the cases to run.
 	onlyEnv = "KTXN_ONLY"

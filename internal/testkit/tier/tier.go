@@ -79,8 +79,8 @@ func NeedsSharedServer(tb testing.TB) {
 	if isListed(longServerWaits, tb.Name()) {
 		tb.Skip("waits long for a server: run ./test -all, or name the test with -run")
 	}
-	noteCase(tb)
 	if servers == oneNode {
+		noteCase(tb)
 		tb.Skip("needs a shared server: run .ci/run test, or name the test with -run")
 	}
 }

@@ -76,7 +76,7 @@ func TestWhatEachTierRuns(t *testing.T) {
 	}{
 		"short":        {"", "", "true", "", "skip,skip,skip,skip,skip", "", 20, 10, "^(TestLong|TestLonger)$|Mine"},
 		"standard":     {"", "", "false", "", "run,skip,skip,skip,skip", shared, 200, 70, "Mine"},
-		"skipped":      {"", "file", "false", "Test", "run,run,run,skip,skip", here + " TestMainFeature/kafka\n" + shared, 200, 70, "Mine"},
+		"skipped":      {"", "file", "false", "Test", "run,run,run,skip,skip", "", 200, 70, "Mine"},
 		"all":          {"all", "", "false", "", "run,run,run,run,run", "", 200, 70, "Mine"},
 		"named":        {"", "", "false", "Test", "run,run,run,run,run", "", 200, 70, "Mine"},
 		"named, short": {"", "", "true", "Test", "skip,skip,skip,skip,skip", "", 200, 70, "Mine"},
