@@ -1,6 +1,7 @@
 package writer_test
 
 import (
+	"sync"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -157,5 +158,31 @@ func TestLeaderThatDoesNotKnowItsPartitionYet(t *testing.T) {
 		p := r.produce(0, "v")
 		r.commit()
 		p.require(1, nil)
+	})
+}
+
+// A loop asks while the writer's own goroutines place and send its records.
+func TestTransactionSpansLeadersOnceItHasRecordsForTwo(t *testing.T) {
+	type records struct {
+		second  int32 // the partition of the second record
+		version int16
+		spans   bool
+	}
+	each(t, map[string]records{
+		"two leaders":            {second: 1, version: 2, spans: true},
+		"one leader":             {second: 2, version: 2},
+		"two leaders before TV2": {second: 1},
+	}, func(t *testing.T, tc records) {
+		r := newRig(t)
+		r.session.version = tc.version
+		require.False(t, r.w.SpansLeaders(), "there is no transaction")
+		r.begin()
+		var asking sync.WaitGroup
+		asking.Go(func() { r.w.SpansLeaders() })
+		r.produce(0, "a").produce(tc.second, "b")
+		asking.Wait()
+		synctest.Wait()
+		require.Equal(t, tc.spans, r.w.SpansLeaders())
+		r.commit()
 	})
 }
