@@ -113,15 +113,41 @@ func TestGroupsAreFoundOnBrokersThatCannotBatch(t *testing.T) {
 	require.Equal(t, want, groups.ReadersOf(k.input).Except(""))
 }
 
+// createShareGroup leaves a share group without members that has an offset in the input.
+func (k *loopKit) createShareGroup(name string) {
+	k.Helper()
+	req := kmsg.NewPtrAlterShareGroupOffsetsRequest()
+	req.GroupID = name
+	req.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: k.input, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{}}}}
+	resp, err := req.RequestWith(k.Ctx(), k.cl)
+	require.NoError(k, err)
+	require.Zero(k, resp.ErrorCode)
+}
+
+func TestOffsetsOfManyShareGroupsAreDescribedInSmallRequests(t *testing.T) {
+	t.Parallel()
+	for name, tt := range map[string]struct{ failures, wantFound int }{"healthy": {0, 60}, "the first request fails": {1, 35}} {
+		t.Run(name, func(t *testing.T) {
+			k := newEmbeddedLoopKit(t, txntest.NumBrokers(1))
+			for i := range 60 {
+				k.createShareGroup(fmt.Sprint("mailer", i))
+			}
+			const key = int16(kmsg.DescribeShareGroupOffsets)
+			if tt.failures > 0 {
+				k.embedded.Inject(txntest.Fault{Key: key, Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.UnknownServerError.Code})
+			}
+			groups := dlq.FindGroups(k.Ctx(), k.cl)
+			require.Equal(t, tt.failures > 0, groups.Err != nil, "%v", groups.Err)
+			require.Len(t, groups.ReadersOf(k.input).Except(""), tt.wantFound)
+			require.Equal(t, 3, k.embedded.Requests(key))
+		})
+	}
+}
+
 func TestShareGroupsAreFoundIfTheirCoordinatorTakesLongerThanKgoWaits(t *testing.T) {
 	t.Parallel()
 	k := newEmbeddedLoopKit(t)
-	req := kmsg.NewPtrAlterShareGroupOffsetsRequest()
-	req.GroupID = "mailer"
-	req.Topics = []kmsg.AlterShareGroupOffsetsRequestTopic{{Topic: k.input, Partitions: []kmsg.AlterShareGroupOffsetsRequestTopicPartition{{}}}}
-	resp, err := req.RequestWith(k.Ctx(), k.cl)
-	require.NoError(t, err)
-	require.Zero(t, resp.ErrorCode)
+	k.createShareGroup("mailer")
 	slow := k.embedded.Inject(txntest.Fault{Key: int16(kmsg.DescribeShareGroupOffsets), Node: txntest.AnyNode, Times: -1, Action: txntest.Delay, Delay: 3 * time.Second})
 
 	groups := dlq.FindGroups(k.Ctx(), k.Kgo(append(k.opts, kgo.RequestTimeoutOverhead(2*time.Second))...))

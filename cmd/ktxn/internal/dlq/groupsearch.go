@@ -24,6 +24,9 @@ import (
 const (
 	// groupsPerRequest limits the size of a response, which has all offsets or members of each group.
 	groupsPerRequest = 250
+	// groupsPerSlowRequest limits the coordinator's work for one request, so that it fits into requestTimeout also
+	// behind other clients' requests, and beside the coordinator's retries for a deleted topic.
+	groupsPerSlowRequest = 25
 	// requestTimeout bounds each request, including its retries. Only the caller's context bounds a whole search.
 	requestTimeout = time.Minute
 )
@@ -124,8 +127,12 @@ func (s *groupSearch) describe(ctx context.Context, groups []group) (failed erro
 				names = append(names, g.name)
 			}
 		}
-		if len(names) > 0 {
-			failed = cmp.Or(failed, s.query(ctx, q, names, batch))
+		perRequest := groupsPerRequest
+		if q.isSlow {
+			perRequest = groupsPerSlowRequest
+		}
+		for chunk := range slices.Chunk(names, perRequest) {
+			failed = cmp.Or(failed, s.query(ctx, q, chunk, batch))
 		}
 	}
 	return failed
