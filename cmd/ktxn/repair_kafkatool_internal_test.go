@@ -64,7 +64,7 @@ func openAtEpoch32767(t *testing.T, spec kafkatest.Spec) *hangKit {
 func TestTransactionAtEpoch32767NeedsKafkasToolOrAnUpgrade(t *testing.T) {
 	kafkatest.Needs(t, kafkatest.LostMarkers) // so the latest release is at least 4.3
 	awaitFree := func(k *hangKit) {
-		require.NoError(k.t, readback.AwaitMarkers(k.t.Context(), k.opts, k.topic))
+		require.NoError(k.t, readback.AwaitEnded(k.t.Context(), k.opts, k.topic))
 		require.Equal(k.t, []string{"next"}, k.visible(0))
 		k.expect(k.t, exitOK, "hanging", k.topic, "--older-than", "0")
 	}
