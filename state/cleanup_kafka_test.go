@@ -22,8 +22,7 @@ import (
 const promptCleanup = "log.cleaner.backoff.ms=100\nlog.retention.check.interval.ms=200\nlog.initial.task.delay.ms=0"
 
 // The shared cluster looks for logs to compact every 15 seconds, and for segments to delete every 5 minutes.
-func TestRestoresAfterKafkaHasCleanedUpTheChangelog(t *testing.T) {
-	t.Parallel()
+func TestRestoresAfterKafkaHasCleanedUpTheChangelog(t *testing.T) { // not parallel, because its subtests are: see kafkatest.Own
 	spec := kafkatest.Latest()
 	spec.Overrides = promptCleanup
 	c := kafkatest.Own(t, spec)

@@ -40,6 +40,9 @@ func Shared(tb testing.TB, spec Spec) *Cluster {
 // Own starts a cluster for this test alone, which ends with the test. It first waits in a queue with the
 // other tests that own one, so call it after t.Parallel, before setting deadlines, and only once. If the test
 // fails, it logs the last lines of the nodes' logs. See [Require] for when the test is skipped.
+//
+// A test whose parallel subtests use the cluster must not be parallel itself. Its subtests would wait for their turn
+// behind parallel tests that wait in the queue, and those would wait for this cluster to end.
 func Own(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
 	tier.NeedsOwnServer(tb)
