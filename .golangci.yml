@@ -221,7 +221,7 @@ linters:
         linters: [errcheck, forbidigo]
       # These recipes return nil at a shutdown, show a worker's loop in one function, and share setUpGroup with a guide.
       - path: examples/recipes/sessions/
-        linters: [gocognit, nilerr, unparam]
+        linters: [funlen, gocognit, nilerr, unparam]
       # Tests may be long tables, and are not what is to be fast or secret.
       - path: (_test\.go$|internal/testkit/|e2e/|examples/internal/)
         linters: [dupl, errchkjson, funlen, gocognit, gosec, inamedparam, nilnil, noctx, perfsprint, prealloc, thelper, unparam]
