@@ -54,7 +54,8 @@ func New(tb testing.TB, k Kind) Database {
 	return d
 }
 
-// Own starts a server for a test that kills it. It skips like [New].
+// Own starts a server for a test that kills it. It skips the test if its tier lets no test start a server of its own,
+// and treats a server that is not installed as [New] does.
 func Own(tb testing.TB, k Kind) *Server {
 	tb.Helper()
 	if k != SQLite {

@@ -68,10 +68,12 @@ func Own(tb testing.TB, spec Spec) *Cluster {
 	return c
 }
 
-// Require skips the test if its tier lets no test start a server of its own, if Java or Maven is missing, or if go test's default timeout
-// is near. If the environment variable CI is set, the last two fail the test instead, so that a misconfigured
-// runner cannot pass without a broker. Shared and Own do the same. If KTXN_KAFKA_VERSION is set, they also
-// skip a test whose Spec names another release, or needs a feature that the chosen one lacks.
+// Require skips the test if its tier lets no test start a server of its own. It also skips it if Java or Maven is
+// missing, or if go test's default timeout is near. If the environment variable CI is set, those two fail the test
+// instead, so that a misconfigured runner cannot pass without a broker.
+//
+// [Own] does the same. [Shared] does too, but needs only a tier with shared servers. If KTXN_KAFKA_VERSION is set,
+// both also skip a test whose Spec names another release, or needs a feature that the chosen one lacks.
 func Require(tb testing.TB) {
 	tb.Helper()
 	tier.NeedsOwnServer(tb)
