@@ -31,8 +31,9 @@ import (
 //	membership.go, leaders.go           heartbeats, the assignment and its leaders
 //	node.go, partition.go, quota.go     what to send to each leader, and when
 //	request.go, response.go, decode.go  one ShareFetch or ShareAcknowledge
+//	batches.go, reread.go               decoding record batches; decoding them again for a fresh copy
 //	record.go, buffer.go, poll.go       a record's stages, and its way to Poll
-//	waitreason.go                       why a Poll has nothing to return
+//	waitreason.go, topicerrors.go       why a Poll has nothing to return, or nothing of one topic
 //	ack.go, ackresponse.go, renew.go    marks, their results, and renewals
 //	hooks.go                            calls to the application
 //	fates.go, fateslimit.go             warnings about records that end otherwise than the application expects

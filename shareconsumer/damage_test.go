@@ -4,6 +4,8 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"errors"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -184,5 +186,39 @@ func TestFullFetch(t *testing.T) {
 		k.flush(c)
 		k.beginsAt(c, batches)
 		k.Logf("%d responses end in the middle of a batch", cut.Load())
+	})
+}
+
+// limitedDecompressor fails for a batch of more than 100 kB.
+type limitedDecompressor struct{}
+
+var errTooLarge = errors.New("the batch is too large")
+
+func (limitedDecompressor) Decompress(src []byte, codec kgo.CompressionCodecType) ([]byte, error) {
+	plain, err := kgo.DefaultDecompressor().Decompress(src, codec)
+	if len(plain) > 100_000 {
+		return nil, errTooLarge
+	}
+	return plain, err
+}
+
+// kgo returns no error for such a batch if an earlier batch of the fetch had records.
+func TestRecordsBehindABatchThatCannotBeDecompressedAreReturned(t *testing.T) {
+	each(t, func(k *kit) {
+		k.write("before")
+		k.write(strings.Repeat("large", 40_000))
+		k.write("behind")
+		c := k.consumer(shareconsumer.WithDecompressor(limitedDecompressor{}))
+		var recs []*shareconsumer.Record
+		var errs []shareconsumer.PartitionError
+		for ctx := k.Ctx(); len(recs)+len(errs) < 3; {
+			b, err := c.Poll(ctx, 10)
+			require.NoError(k, err)
+			recs = append(recs, b.Records...)
+			errs = append(errs, b.Errs...)
+		}
+		require.Equal(k, map[string]int{"before": 1, "behind": 1}, values(recs))
+		require.ErrorContains(k, errs[0], "offsets 1 to 1 cannot be read")
+		require.ErrorIs(k, errs[0], errTooLarge)
 	})
 }

@@ -1,11 +1,7 @@
 package shareconsumer
 
 import (
-	"context"
-	"encoding/binary"
-	"errors"
 	"math"
-	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -59,7 +55,7 @@ func (pr *protocol) decodeFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 // which may contain other records and may lack some of the acquired offsets.
 func (pr *protocol) decodePartition(p *sharePartition, rp *kmsg.ShareFetchResponseTopicPartition, deadline time.Time) *decodedPartition {
 	raw := rawRecords{bytes: rp.Records, first: rp.AcquiredRecords[0].FirstOffset}
-	recs, damaged := decoder{proto: pr, partition: p, checkCRC: true, callHooks: true}.decode(raw)
+	recs, damaged := decoder{proto: pr, partition: p, checkCRC: true, callHooks: true}.decode(raw.bytes, raw.first, math.MaxInt64)
 	got := &decodedPartition{recs: make([]lockedRecord, 0, len(recs)), raw: raw}
 	i := 0
 	for _, a := range rp.AcquiredRecords {
@@ -102,173 +98,4 @@ func (got *decodedPartition) addGaps(p *sharePartition, first, last int64, damag
 	if first <= last {
 		got.gaps = append(got.gaps, ackRange{first: first, last: last})
 	}
-}
-
-// damagedRange covers the offsets of a corrupt batch and any that it makes unreachable.
-type damagedRange struct {
-	first, last int64
-	err         error
-}
-
-var errIncomplete = errors.New("the record batches are incomplete")
-
-// decoder decodes the record batches of a partition. It is used without mu, and reads only
-// immutable fields of the consumer and the partition.
-type decoder struct {
-	proto     *protocol
-	partition *sharePartition
-	checkCRC  bool
-	callHooks bool
-}
-
-// decode returns the records from raw.first on, including control records, and the ranges of offsets
-// that cannot be read.
-func (d decoder) decode(raw rawRecords) ([]*kgo.Record, []damagedRange) {
-	from := raw.first
-	batches, complete := splitBatches(raw.bytes)
-	fp := d.process(from, raw.bytes)
-	recs := fp.Records
-	var damaged []damagedRange
-	if fp.Err != nil {
-		// kgo stops at a corrupt batch. Later batches are intact, so decode them one by one.
-		recs = nil
-		for i, b := range batches {
-			fp := d.process(from, b)
-			if fp.Err == nil {
-				recs = append(recs, fp.Records...)
-				continue
-			}
-			// The last offset in the header may itself be corrupt, so the range ends where the next
-			// batch begins.
-			bad := damagedRange{baseOffset(b), math.MaxInt64, fp.Err}
-			if i+1 < len(batches) && baseOffset(batches[i+1]) > bad.first {
-				bad.last = baseOffset(batches[i+1]) - 1
-			}
-			damaged = append(damaged, bad)
-		}
-	}
-	if !complete {
-		// A full fetch may end in the middle of a batch, but then the broker has not acquired
-		// that batch, and addGaps finds none of its offsets in this range.
-		if n := len(batches); n > 0 {
-			from = endOffset(batches[n-1])
-		}
-		damaged = append(damaged, damagedRange{from, math.MaxInt64, errIncomplete})
-	}
-	return recs, damaged
-}
-
-// splitBatches returns the complete batches and whether they cover all of raw.
-func splitBatches(raw []byte) (batches [][]byte, complete bool) {
-	for len(raw) > 0 {
-		if len(raw) < batchHeader {
-			return batches, false
-		}
-		size := int(int32(binary.BigEndian.Uint32(raw[8:]))) + 12
-		if size < batchHeader || size > len(raw) {
-			return batches, false
-		}
-		batches = append(batches, raw[:size])
-		raw = raw[size:]
-	}
-	return batches, true
-}
-
-// batchHeader is the size of a batch without records.
-const batchHeader = 61
-
-func baseOffset(batch []byte) int64 { return int64(binary.BigEndian.Uint64(batch)) }
-
-// endOffset returns the offset after the batch, according to its header.
-func endOffset(batch []byte) int64 {
-	return baseOffset(batch) + int64(int32(binary.BigEndian.Uint32(batch[23:]))) + 1
-}
-
-// process decodes batches with kgo.
-func (d decoder) process(from int64, raw []byte) kgo.FetchPartition {
-	pr, topic, part := d.proto, d.partition.topic, d.partition.key.partition
-	rp := kmsg.NewFetchResponseTopicPartition()
-	rp.Partition, rp.RecordBatches = part, raw
-	fp, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
-		KeepControlRecords: true, DisableCRCValidation: !d.checkCRC, Offset: from,
-		IsolationLevel: kgo.ReadUncommitted(), Topic: topic, Partition: part,
-	}, &rp, pr.cfg.decompressor, func(m kgo.FetchBatchMetrics) {
-		if !d.callHooks {
-			return
-		}
-		for _, h := range pr.hooks.onBatchRead {
-			h.OnFetchBatchRead(pr.tc.BrokerMetadata(d.partition.node.id), topic, part, m)
-		}
-	})
-	return fp
-}
-
-// rawRecords holds a partition's record batches as fetched. They are decoded again when a
-// record must be returned a second time, since the application may have modified its copy.
-// That is rare, whereas copying every record up front would cost a fifth of a core at a
-// million records per second.
-type rawRecords struct {
-	bytes []byte
-	first int64 // first acquired offset
-	// contexts has what the fetch hooks have set, by offset, so that a copy stays in its record's trace.
-	// It is complete before another goroutine gets the records.
-	contexts map[int64]context.Context
-}
-
-// keepContext saves the context that the fetch hooks have set on r, if any, for later copies of r.
-func (raw *rawRecords) keepContext(r *kgo.Record) {
-	if r.Context == nil {
-		return
-	}
-	if raw.contexts == nil {
-		raw.contexts = make(map[int64]context.Context)
-	}
-	// A hook may cancel the context when the record is polled.
-	raw.contexts[r.Offset] = context.WithoutCancel(r.Context) //nolint:fatcontext // each record has its own
-}
-
-// reread returns fresh copies of records as they were fetched.
-//
-// If a batch is not compressed, Key and Value point into the bytes that are decoded here,
-// and an application may have written into them. With checkCRC, the records of such a batch
-// are left out. mu is not held.
-func (pr *protocol) reread(recs []*lockedRecord, checkCRC bool) map[*lockedRecord]*kgo.Record {
-	copies := make(map[*lockedRecord]*kgo.Record, len(recs))
-	byAcquisition := make(map[*acquisition]map[int64]*lockedRecord)
-	for _, r := range recs {
-		if byAcquisition[r.from] == nil {
-			byAcquisition[r.from] = make(map[int64]*lockedRecord)
-		}
-		byAcquisition[r.from][r.offset] = r
-	}
-	for acq, byOffset := range byAcquisition {
-		decoded, _ := decoder{proto: pr, partition: acq.partition, checkCRC: checkCRC}.decode(acq.raw)
-		for _, rec := range decoded {
-			if r := byOffset[rec.Offset]; r != nil {
-				rec.Context = acq.raw.contexts[rec.Offset] //nolint:fatcontext // each record has its own
-				copies[r] = rec
-			}
-		}
-	}
-	return copies
-}
-
-// asRead returns a copy of recs in which each record of this consumer is replaced by a fresh copy of
-// what was fetched. The fresh record shares the lock of the one that it replaces.
-func (pr *protocol) asRead(recs []*Record) []*Record {
-	var locked []*lockedRecord
-	for _, r := range recs {
-		if r.fetchedBy() == pr {
-			locked = append(locked, r.lock)
-		}
-	}
-	result := slices.Clone(recs)
-	copies := pr.reread(locked, false)
-	for i, r := range recs {
-		if r != nil && copies[r.lock] != nil {
-			rec := r.lock.forApplication(copies[r.lock])
-			result[i] = &rec
-		}
-	}
-	return result
 }
