@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
@@ -65,7 +64,7 @@ func (pr *protocol) heartbeats() {
 			rejoins = 0
 			hasPartitions := pr.heartbeatAccepted(resp, version)
 			if sendTopics {
-				pr.work.Go(func() { pr.warnOfMissingTopics(topics) })
+				pr.work.Go(func() { pr.warnOfTopicErrors(topics) })
 			}
 			if resp.HeartbeatIntervalMillis > 0 {
 				interval = time.Duration(resp.HeartbeatIntervalMillis) * time.Millisecond
@@ -185,21 +184,6 @@ func (pr *protocol) forgetMembership() {
 	pr.heartbeatsDone++
 	pr.wakeWaiters()
 	pr.assign(nil)
-}
-
-// warnOfMissingTopics logs subscribed topics that do not exist. Their names may be
-// misspelled, and the coordinator does not report them.
-func (pr *protocol) warnOfMissingTopics(topics []string) {
-	select {
-	case <-pr.tc.RefreshTopics(topics...):
-	case <-pr.closing.Done():
-		return
-	}
-	for _, topic := range topics {
-		if t := pr.tc.CachedTopic(topic); t != nil && errors.Is(t.Err, kerr.UnknownTopicOrPartition) {
-			pr.log.Log(kgo.LogLevelWarn, "subscribed topic does not exist; waiting for it", "group", pr.group, "topic", topic)
-		}
-	}
 }
 
 // newerEpoch waits for a new member epoch after a broker rejected the current one as stale.

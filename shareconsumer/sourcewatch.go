@@ -247,7 +247,10 @@ func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool
 			return "poll", false, err
 		}
 	}
-	return "poll", false, s.proto.overdueResponse()
+	if err := s.proto.overdueResponse(); err != nil {
+		return "poll", false, err
+	}
+	return "find topics", false, topicErrors(topics)
 }
 
 // awaitedClaim returns an error if a record has been in doubt since the last check. mu is held.

@@ -34,10 +34,8 @@ func (pr *protocol) waitReason() error {
 		}
 		return fmt.Errorf("the consumer has not joined the group yet: %w", err)
 	case len(pr.assignment) == 0:
-		for _, topic := range pr.topics {
-			if t := pr.tc.CachedTopic(topic); t != nil && errors.Is(t.Err, kerr.UnknownTopicOrPartition) {
-				return fmt.Errorf("%w: topic %q: %w", errNotAssigned, topic, t.Err)
-			}
+		if err := pr.cachedTopicError(); err != nil {
+			return fmt.Errorf("%w: %w", errNotAssigned, err)
 		}
 		return errNotAssigned
 	}
@@ -65,6 +63,9 @@ func (pr *protocol) noLeader(key partitionKey) error {
 		if t := pr.tc.CachedTopic(topic); t != nil && t.Err == nil && t.ID == key.topicID {
 			return errPartition(topic, key.partition, err)
 		}
+	}
+	if topicErr := pr.cachedTopicError(); topicErr != nil { // such a topic has no ID to compare
+		err = fmt.Errorf("%w; %w", err, topicErr)
 	}
 	return fmt.Errorf("the leader of an assigned partition is not known: %w", err)
 }

@@ -3,6 +3,7 @@ package txnloop_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -10,11 +11,14 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnloop"
@@ -194,6 +198,66 @@ func TestMissingTopicsAreNamed(t *testing.T) {
 			p = k.run(k.mirror)
 			k.eventually("the input is named", func() bool { return len(p.said("no-input")) > 0 })
 		}
+	})
+}
+
+// The second name is what remains of "orders, payments" after a split at the comma.
+func TestTopicWithAnInvalidNameIsReportedBesideAValidOne(t *testing.T) {
+	on(t, []setup{kafkaGroup, kafkaShare}, 1, func(k *kit) {
+		topics := []string{k.in, " payments"}
+		source := k.consumerGroupOf(topics)
+		if k.share {
+			source = txnloop.ShareGroup(k.group, topics, shareconsumer.ClaimLog(k.claimLog()))
+		}
+		p := k.process().run(source, k.mirror)
+		k.eventually("the status names the topic", func() bool { return strings.Contains(fmt.Sprint(p.Status().Err), `" payments"`) })
+		require.ErrorIs(k, p.Status().Err, kerr.InvalidTopicException)
+	})
+}
+
+func TestAnyLastingErrorOfAShareGroupsTopicIsReportedUntilItEnds(t *testing.T) {
+	t.Parallel()
+	for name, isAssigned := range map[string]bool{"assigned": true, "not assigned": false} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{withClaims}, 1, func(k *kit) {
+				createOther := func() {
+					_, err := k.admin.CreateTopic(k.Context(), 1, -1, nil, "other")
+					require.NoError(k, err)
+				}
+				if isAssigned {
+					createOther()
+				}
+				p := k.process()
+				fault := p.failLookups("other", kerr.InvalidTopicException)
+				p.run(txnloop.ShareGroup(k.group, []string{k.in, "other"}, shareconsumer.ClaimLog(k.claimLog())), k.mirror)
+				k.pass(15 * time.Second)
+				require.ErrorIs(k, p.Status().Err, kerr.InvalidTopicException)
+				require.ErrorContains(k, p.Status().Err, `topic "other"`)
+				require.NotEmpty(k, p.said("loop failure"))
+
+				fault.Remove()
+				if !isAssigned {
+					createOther()
+				}
+				k.pass(15 * time.Second)
+				require.NoError(k, p.Status().Err)
+			})
+		})
+	}
+}
+
+// failLookups gives a topic an error in every Metadata response to the process.
+func (p *process) failLookups(topic string, err *kerr.Error) *faultnet.Injection {
+	return p.net.Inject(faultnet.Fault{
+		Key: int16(kmsg.Metadata), Node: faultnet.Any, Action: faultnet.Rewrite, Times: faultnet.Forever,
+		Edit: func(_ kmsg.Request, resp kmsg.Response) {
+			topics := resp.(*kmsg.MetadataResponse).Topics
+			for i := range topics {
+				if name := topics[i].Topic; name != nil && *name == topic {
+					topics[i].ErrorCode = err.Code
+				}
+			}
+		},
 	})
 }
 
