@@ -42,7 +42,7 @@ func (pr *protocol) handleAckResponse(f *flight, p *sharePartition, code int16, 
 		err = fmt.Errorf("%w: %w", errRenewForbidden, err)
 		pr.recordNoRenewals(err)
 		pr.failRenewals(p, acks, err)
-	case invalid && acks[0].justReturned():
+	case invalid && acks[0].mayAwaitMarker():
 		pr.resendLater(p, acks, err)
 	case invalid && isSingleRenewal && !allRenewable(acks[0].recs):
 		// Some of the records were acknowledged after the renewal was sent. takeAcks omits them
@@ -87,14 +87,16 @@ func (p *sharePartition) resendFirst(rejected ...[]ackRange) {
 // coordinator responds to EndTxn before it writes the markers.
 const markerDelay = 5 * time.Second
 
-// justReturned reports whether the records were in a recently aborted transaction. The leader
-// rejects their acknowledgements until it receives the marker.
-func (a ackRange) justReturned() bool {
+// mayAwaitMarker reports whether the leader may still hold the records for an aborted transaction. It then rejects
+// their acknowledgements until it receives the marker. With a claim log, the leader knows of no transaction.
+func (a ackRange) mayAwaitMarker() bool {
 	if len(a.recs) == 0 {
 		return false
 	}
 	r := a.recs[0]
-	return !r.returnedAt.IsZero() && r.from.proto.now().Sub(r.returnedAt) < markerDelay
+	pr := r.from.proto
+	wasJustReturned := !r.returnedAt.IsZero() && pr.now().Sub(r.returnedAt) < markerDelay
+	return wasJustReturned && pr.txns.stagesAtLeaders()
 }
 
 // resendLater queues acknowledgements for retry after a backoff if their locks are still

@@ -2,12 +2,14 @@ package shareconsumer_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -59,4 +61,26 @@ func TestBrokerDeadLettersARecordThatAClaimHasCommitted(t *testing.T) {
 	fetches := reader.PollFetches(g.ctx)
 	require.NoError(t, fetches.Err())
 	require.Equal(t, "tea", string(fetches.Records()[0].Value))
+}
+
+// The leader rejects Close's request, because it also releases a record whose lock has expired. Only with KIP-1289 can
+// such a rejection mean that the leader still waits for the abort's marker.
+func TestCloseAfterAnAbortSendsValidMarksBesideAStaleRelease(t *testing.T) {
+	on(t, testkit.Embedded, func(base *kit) {
+		k := withClaimLog(base)
+		c, s := k.member("id")
+		k.write("a", "b", "c")
+		recs := k.poll(c, 3)
+		bubble.Pass(time.Until(recs[2].AcquisitionDeadline()) - 2*time.Second)
+		require.NoError(k, c.Renew(k.Ctx(), recs[0], recs[1]))
+		bubble.Pass(4 * time.Second)
+		require.NoError(k, s.Begin(k.Ctx()))
+		k.stage(c, s, recs[0])
+		require.NoError(k, s.Abort(k.Ctx()))
+		c.MarkAcks(kgo.AckReject, recs[0], recs[1])
+		require.NoError(k, c.Close(k.Ctx()))
+
+		successor, _ := k.member("successor")
+		require.Equal(k, map[string]int{"c": 1}, values(k.poll(successor, 1)))
+	})
 }

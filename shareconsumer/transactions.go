@@ -71,6 +71,9 @@ func (t *transactions) sawMarkers(p *sharePartition, offsets []int64) {
 	t.finder().sawMarkers(p.logKey(), offsets)
 }
 
+// stagesAtLeaders reports whether a transaction's acknowledgements go to the partitions' leaders, as in KIP-1289.
+func (t *transactions) stagesAtLeaders() bool { return t.claims == nil }
+
 // markRedelivered flags the staged records of a partition that a fetch has acquired again. mu is held.
 func (t *transactions) markRedelivered(key partitionKey, isRedelivered func(*lockedRecord) bool) {
 	for _, staged := range t.staged { // also those of an earlier leader or session
