@@ -17,6 +17,9 @@ import (
 // longestRestorePause limits the pause between the failed steps of restore.
 const longestRestorePause = time.Second
 
+// longestGlancing limits how long restore relies on seemsToAwaitCommitter alone.
+const longestGlancing = 10 * time.Second
+
 var restoreBackoff = wait.Doubling(5*time.Millisecond, longestRestorePause)
 
 var (
@@ -28,10 +31,16 @@ var (
 // stops early only if the pool is fenced or closed. Nothing else changes id.session.
 func (p *Pool) restore(id *poolID) {
 	released := time.Now()
+	steppedAt := released
 	warned := false
 	failures := 0
 	for {
-		err := p.restoreStep(id, released)
+		err := errStillPrepared
+		isStepDue := time.Since(steppedAt) >= longestGlancing
+		if isStepDue || !id.session.seemsToAwaitCommitter(p.lending) {
+			err = p.restoreStep(id, released)
+			steppedAt = time.Now()
+		}
 		isFinished := p.finishRestore(id, err)
 		if isFinished {
 			return
@@ -48,6 +57,28 @@ func (p *Pool) restore(id *poolID) {
 		}
 		_ = wait.SleepUnlessClosed(p.lending, pause, p.tc.Done()) // the next attempt then fails
 	}
+}
+
+// seemsToAwaitCommitter reports whether the cached coordinator has the session's prepared transaction open. That takes
+// one request, which the IDs of a coordinator share, whereas restoreStep first confirms the coordinator with other
+// brokers. A coordinator that has been replaced may be wrong, but that only prolongs the wait.
+func (s *Session) seemsToAwaitCommitter(ctx context.Context) bool {
+	left := s.leftOpen()
+	if !left.prepared || !left.mayBeOpen {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, longestRestorePause) // a frozen coordinator may have a successor by now
+	defer cancel()
+	described, _ := s.tc.DescribeBatched(ctx, s.id)
+	if described == nil {
+		return false
+	}
+	st := txnState(*described)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	// If the transaction times out, its start time may be the only evidence that the abort is no successor's.
+	s.tenure.Observe(left.txn.ident, st)
+	return st.IsOngoing() && st.Identity() == left.txn.ident
 }
 
 // finishRestore records the result of a step, and reports whether that was the last one.

@@ -3,6 +3,9 @@ package transport
 import (
 	"context"
 	"errors"
+	"hash/crc32"
+	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -17,7 +20,7 @@ import (
 func (c *Client) confirmCoordinator(ctx context.Context, id string) (int32, error) {
 	retry := c.newRetrier(keyFindCoordinator, "brokers to confirm a coordinator")
 	for {
-		node, err := c.queryAllForCoordinator(ctx, id)
+		node, err := c.queryForCoordinator(ctx, id)
 		if err == nil {
 			c.coordinators.txn.finish(id, node, nil)
 			retry.wait.Over()
@@ -36,10 +39,14 @@ func (c *Client) confirmCoordinator(ctx context.Context, id string) (int32, erro
 	}
 }
 
-// queryAllForCoordinator sends FindCoordinator to all brokers concurrently and returns the
-// first coordinator reported by a different broker. A broker that reports itself is trusted
-// only if it is the only broker. Any error is a *lookupError or kgo.ErrClientClosed.
-func (c *Client) queryAllForCoordinator(ctx context.Context, id string) (int32, error) {
+// firstQueried is how many brokers a confirmation begins with. One of them may be the coordinator itself, and
+// another may be frozen.
+const firstQueried = 3
+
+// queryForCoordinator sends FindCoordinator to a few brokers, and to the others only if none of those has confirmed a
+// coordinator within hedgeDelay. It returns the first coordinator reported by a different broker. A broker that reports
+// itself is trusted only if it is the only broker. Any error is a *lookupError or kgo.ErrClientClosed.
+func (c *Client) queryForCoordinator(ctx context.Context, id string) (int32, error) {
 	ctx, cancel := context.WithTimeout(ctx, maxHedged*hedgeDelay)
 	defer cancel()
 	cl, err := c.lookup.lazy.client()
@@ -55,19 +62,28 @@ func (c *Client) queryAllForCoordinator(ctx context.Context, id string) (int32, 
 		err               error
 	}
 	results := make(chan result, len(nodes))
-	for _, node := range nodes {
-		running := c.spawn(func() {
-			coordinator, err := c.queryCoordinator(ctx, cl, node, id)
-			results <- result{node, coordinator, err}
-		})
-		if !running {
-			return -1, kgo.ErrClientClosed
+	unqueried := rotatedFor(id, nodes)
+	inFlight := 0
+	query := func(count int) {
+		for _, node := range unqueried[:count] {
+			running := c.spawn(func() {
+				coordinator, err := c.queryCoordinator(ctx, cl, node, id)
+				results <- result{node, coordinator, err}
+			})
+			if !running {
+				results <- result{err: kgo.ErrClientClosed}
+			}
 		}
+		unqueried = unqueried[count:]
+		inFlight += count
 	}
+	query(min(firstQueried, len(nodes)))
+	overdue := time.After(hedgeDelay)
 	last := errNoCoordinator(id)
-	for range nodes {
+	for inFlight > 0 {
 		select {
 		case a := <-results:
+			inFlight--
 			switch {
 			case errors.Is(a.err, kgo.ErrClientClosed):
 				return -1, a.err
@@ -76,11 +92,26 @@ func (c *Client) queryAllForCoordinator(ctx context.Context, id string) (int32, 
 			case a.coordinator != a.from || len(nodes) == 1:
 				return a.coordinator, nil
 			}
+			if inFlight == 0 {
+				query(len(unqueried))
+			}
+		case <-overdue:
+			query(len(unqueried))
 		case <-ctx.Done():
 			return -1, last
 		}
 	}
 	return -1, last
+}
+
+// rotatedFor returns the nodes in an order that depends on a transactional ID. Each ID then reuses its connections,
+// and many IDs spread their requests over the cluster.
+func rotatedFor(id string, nodes []int32) []int32 {
+	if len(nodes) == 0 {
+		return nil
+	}
+	first := crc32.ChecksumIEEE([]byte(id)) % uint32(len(nodes))
+	return slices.Concat(nodes[first:], nodes[:first])
 }
 
 // liveBrokers returns the live brokers according to any one broker.

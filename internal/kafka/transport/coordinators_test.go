@@ -6,6 +6,7 @@ import (
 	"sync"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -373,4 +374,39 @@ func TestConfirmedCoordinatorOfASingleBroker(t *testing.T) {
 	r := e.c.Lookup().Do(within(t), describeTxn(transport.ConfirmedTxnCoordinator("orders"), "orders"))
 	require.NoError(t, r.Err)
 	require.EqualValues(t, 0, r.Node)
+}
+
+func TestConfirmationQueriesFurtherBrokersOnlyIfTheFirstThreeFail(t *testing.T) {
+	t.Parallel()
+	for name, c := range map[string]struct {
+		failure faultnet.Action
+		queries int
+		takes   time.Duration
+	}{
+		"healthy":      {queries: 3},
+		"rejecting":    {failure: faultnet.Answer, queries: 9},
+		"unresponsive": {failure: faultnet.DelayRequest, queries: 9, takes: time.Second},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				var network kfake.VirtualNetwork
+				ports := kfake.Ports(9001, 9002, 9003, 9004, 9005, 9006, 9007, 9008, 9009)
+				e := startOn(t, faultnet.New(faultnet.WithDialer(network.DialContext)), ports, kfake.ListenFn(network.Listen))
+				confirm := func() {
+					r := e.c.Lookup().Do(within(t), describeTxn(transport.ConfirmedTxnCoordinator("orders"), "orders"))
+					require.NoError(t, r.Err)
+					require.Equal(t, e.cluster.CoordinatorFor("orders"), r.Node)
+					synctest.Wait()
+				}
+				require.NoError(t, e.c.Lane().Do(within(t), initCall("orders")).Err)
+				if c.failure != 0 {
+					e.fault(findCoord, c.failure, times(3), code(kerr.CoordinatorNotAvailable.Code))
+				}
+				before, began := e.nw.Requests(findCoord), time.Now()
+				confirm()
+				require.Equal(t, c.takes, time.Since(began))
+				require.LessOrEqual(t, e.nw.Requests(findCoord)-before, c.queries)
+			})
+		})
+	}
 }
