@@ -23,10 +23,11 @@ type GroupMetadata struct {
 	Generation int32
 	InstanceID *string
 
-	consumer *kgo.Client // nil unless the metadata came from GroupOf
-	topicIDs *topicIDs   // set by WithTopicIDs; a pointer keeps the struct comparable
-	runs     *polls.Runs // nil unless PolledBy needs SendOffsets to verify ownership
-	rejected error       // why SendOffsets must not use the metadata
+	consumer *kgo.Client           // nil unless the metadata came from GroupOf
+	topicIDs *topicIDs             // set by WithTopicIDs; a pointer keeps the struct comparable
+	texts    *map[partition]string // set by WithOffsetMetadata
+	runs     *polls.Runs           // nil unless PolledBy needs SendOffsets to verify ownership
+	rejected error                 // why SendOffsets must not use the metadata
 }
 
 // GroupOf returns the current metadata of cl's consumer group. If cl is nil or currently

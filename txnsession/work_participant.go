@@ -244,7 +244,7 @@ func (t *Txn) SendOffsets(ctx context.Context, offsets map[string]map[int32]kgo.
 	tx.calls++ // Commit and Abort wait for this call
 	s.mu.Unlock()
 	defer tx.leave()
-	return s.sendOffsets(ctx, tx, offsets, nil, group)
+	return s.sendOffsets(ctx, tx, offsets, group)
 }
 
 // Fail reports that some of the transaction's work has failed, so that it must not be
