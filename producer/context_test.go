@@ -165,3 +165,36 @@ func TestAbortWithdrawsARecordButCancelingItsContextDoesNot(t *testing.T) {
 		e.RequireCommitted("orders", "only canceled")
 	})
 }
+
+// requestContext cannot be compared with ==.
+type requestContext struct {
+	context.Context
+
+	roles []string
+}
+
+func TestContextThatCannotBeComparedWorksLikeAnyOther(t *testing.T) {
+	for name, opts := range map[string][]kgo.Opt{"plain": nil, "with a hook": {kgo.WithHooks(deriveContext{})}} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, func(t *testing.T, k *kit) {
+				k.nc = k.client(opts...)
+				s, p := k.start(kgo.ManualFlushing())
+				ctx := requestContext{k.Ctx(), []string{"admin"}}
+				require.NoError(t, s.Begin(ctx))
+				withOwn := k.rec(0, "c")
+				withOwn.Context = ctx
+				for _, r := range []*kgo.Record{k.rec(0, "a"), k.rec(0, "b"), withOwn} {
+					p.Produce(ctx, r, nil)
+				}
+				require.NoError(t, s.Commit(ctx))
+
+				require.NoError(t, s.Begin(ctx))
+				brief := requestContext{k.Within(time.Second), nil}
+				p.Produce(ctx, k.rec(0, "d"), nil)
+				p.Produce(brief, k.rec(0, "e"), nil)
+				bubble.Pass(3 * time.Second)
+				require.ErrorIs(t, s.Commit(ctx), context.DeadlineExceeded)
+			})
+		})
+	}
+}

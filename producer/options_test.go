@@ -247,3 +247,20 @@ func TestNilBatchMaxBytesFn(t *testing.T) {
 	_, err := producer.New(offline(t), kgo.ProducerBatchMaxBytesFn(nil))
 	require.ErrorContains(t, err, "invalid option for kgo")
 }
+
+func TestConflictingCompressionNamesTheOptionThatWasPassed(t *testing.T) {
+	gzip, err := kgo.DefaultCompressor(kgo.GzipCompression())
+	require.NoError(t, err)
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		for name, opt := range map[string]kgo.ProducerOpt{
+			"ProducerBatchCompression": kgo.ProducerBatchCompression(kgo.GzipCompression()),
+			"WithCompressor":           kgo.WithCompressor(gzip),
+		} {
+			session := e.NewSession(name)
+			_, err := producer.New(session, opt)
+			require.NoError(t, err)
+			_, err = producer.New(session, kgo.ProducerBatchCompression(kgo.SnappyCompression()))
+			require.ErrorContains(t, err, "kgo."+name)
+		}
+	})
+}

@@ -14,10 +14,12 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // create creates the topic and waits until its leaders know it.
@@ -198,5 +200,40 @@ func TestSequencesAfterAChangeOfTheTopicID(t *testing.T) {
 				require.Equal(t, epoch, s.ProducerEpoch())
 			})
 		})
+	}
+}
+
+// Before TV2, the coordinator rejects a partition that no longer exists, so no leader's error refreshes the metadata.
+func TestTopicRecreatedWithFewerPartitionsFailsAtMostTwoCommits(t *testing.T) {
+	for _, version := range []int16{0, 2} {
+		bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+			admin := kadm.NewClient(e.Kgo())
+			_, err := admin.CreateTopic(t.Context(), 8, -1, nil, "wide")
+			require.NoError(t, err)
+			s := e.Initialized("id")
+			commits := func() bool {
+				p := e.Begin(s)
+				for key := range byte(50) {
+					p.Produce(t.Context(), &kgo.Record{Topic: "wide", Key: []byte{key}}, nil)
+				}
+				if s.Commit(t.Context()) == nil {
+					return true
+				}
+				require.NoError(t, s.Abort(t.Context()))
+				bubble.Pass(100 * time.Millisecond)
+				return false
+			}
+			require.True(t, commits())
+			bubble.Pass(time.Second)
+			_, err = admin.DeleteTopic(t.Context(), "wide")
+			require.NoError(t, err)
+			_, err = admin.CreateTopic(t.Context(), 2, -1, nil, "wide")
+			require.NoError(t, err)
+
+			for failures := 0; !commits(); failures++ {
+				require.Less(t, failures, 2, "transaction version %d", version)
+			}
+			require.Len(t, e.Committed("wide"), 50)
+		}, txntest.TransactionVersion(version))
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 )
 
 // cancelGrace is how long a record must have waited before a canceled context drops it. Without it:
@@ -55,7 +57,7 @@ func (b *batch) watchContext(ctx context.Context, pl *placement) {
 	}
 	if n := len(b.ctxs); n > 0 {
 		last := &b.ctxs[n-1]
-		if last.ctx == ctx && last.src == pl.src && last.isSync == pl.isSync {
+		if last.src == pl.src && last.isSync == pl.isSync && kgocompat.Same(last.ctx, ctx) {
 			return // the earlier record has waited longer, and takes this one with it
 		}
 	}
@@ -71,7 +73,7 @@ func ownContext(ctx context.Context, r *kgo.Record) context.Context {
 	if supplied, isMarked := own.(*SuppliedContext); isMarked && own != ctx {
 		own = supplied.Context
 	}
-	if own == nil || own == ctx || own.Err() != nil {
+	if own == nil || kgocompat.Same(own, ctx) || own.Err() != nil {
 		return nil
 	}
 	return own

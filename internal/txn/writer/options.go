@@ -68,7 +68,7 @@ func (o *Options) differs(other *Options) string {
 		name string
 		same bool
 	}{
-		{"compression", o.sameCompressor(other)},
+		{compressionOption(o, other), o.sameCompressor(other)},
 		{"ProducerBatchMaxBytes", o.sameBatchMaxBytes(other)},
 		{"MaxBufferedRecords", o.MaxBufferedRecords == other.MaxBufferedRecords},
 		{"MaxBufferedBytes", o.MaxBufferedBytes == other.MaxBufferedBytes},
@@ -94,7 +94,16 @@ func (o *Options) sameCompressor(other *Options) bool {
 	if o.Compressor == nil || other.Compressor == nil {
 		return o.Compressor == nil && other.Compressor == nil
 	}
-	return kgocompat.IsComparable(o.Compressor) && o.Compressor == other.Compressor
+	return kgocompat.Same(o.Compressor, other.Compressor)
+}
+
+// compressionOption returns the name of the kgo option that decides whether a and b compress alike.
+func compressionOption(a, b *Options) string {
+	hasOwnCompressor := func(o *Options) bool { return o.Compressor != nil && o.Codecs == nil }
+	if hasOwnCompressor(a) || hasOwnCompressor(b) {
+		return "WithCompressor"
+	}
+	return "ProducerBatchCompression"
 }
 
 // sameBatchMaxBytes compares the functions by code pointer and by one result, because all

@@ -23,7 +23,7 @@ func TestProducersOfASessionMustAgree(t *testing.T) {
 		require.NoError(t, w.Configure(&first))
 		require.NoError(t, w.Configure(nil), "no options take what there is")
 		for option, change := range map[string]func(o *writer.Options){
-			"compression":                         func(o *writer.Options) { o.Codecs, o.Compressor = nil, brokenCompressor{} },
+			"WithCompressor":                      func(o *writer.Options) { o.Codecs, o.Compressor = nil, brokenCompressor{} },
 			"ProducerBatchMaxBytes":               func(o *writer.Options) { o.BatchMaxBytes = func(string) int32 { return 1000 } },
 			"MaxBufferedRecords":                  func(o *writer.Options) { o.MaxBufferedRecords++ },
 			"MaxBufferedBytes":                    func(o *writer.Options) { o.MaxBufferedBytes++ },
