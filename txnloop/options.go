@@ -133,8 +133,10 @@ func MaxRecords(n int) Opt { return opt(func(c *config) { c.maxRecords = n }) }
 // After [Loop.Pause], the loop starts no call until Resume, not even at a stop. The time keeps running,
 // except for records that a share group's member releases and fetches again.
 //
-// In a consumer group, the option also saves CPU time: while batches stay less than half full, the member
-// fetches less often. The first burst after a calm minute can therefore be fetched up to 30 ms later.
+// In a consumer group, the member pauses between its fetches while a call is held back, for a third of d and at
+// most 30 ms. A burst that fills the call can take two such pauses to be fetched, so that call can start up to 60 ms
+// later. The pauses save CPU time if d is longer than a commit takes. They replace those during a commit, so with a d
+// that is much shorter than a commit, the member fetches more often than without the option.
 //
 // In a share group, the waiting records are locked, so other members cannot take them. Keep MaxRecords below
 // the brokers' group.share.partition.max.record.locks, or a call for one partition never fills. Once calls

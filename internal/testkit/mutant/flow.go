@@ -116,9 +116,8 @@ func init() {
 		flowMutant("flow/pauses-although-endtxn-is-quick", "TestScripts", fetchPause, "- 2*fp.roundTrip", ""),
 		flowMutant("flow/pauses-although-a-call-is-slow", "TestScripts", fetchPause, "- fp.longestCall", ""),
 		flowMutant("flow/pauses-although-the-handler-is-busy", "TestScripts", fetchPause, "case fp.callTime == 0:", "case true:"),
-		flowMutant("flow/pauses-although-batches-fill", "TestScripts", fetchPause, "return fp.sparseBatches >= minSparseBatches &&", "return"),
-		flowMutant("flow/pauses-soon-after-a-burst", "TestScripts", fetchPause, "fp.burstAt = now", ""),
-		flowMutant("flow/pauses-although-the-batch-is-filling", "TestScripts", fetchPause, "isHalfFull := s", "isHalfFull := false && s"),
+		flowMutant("flow/pauses-although-calls-have-no-output", "TestScripts", fetchPause, "if fp.hasOutput {", "if true {"),
+		flowMutant("flow/pauses-long-after-the-last-output", "TestScripts", fetchPause, "fp.hasOutput = false", ""),
 		flowMutant("flow/pauses-for-less-than-two-round-trips", "TestScripts", fetchPause, "&& length >= 2*(fp.roundTrip+minFetchPause)", ""),
 		flowMutant("flow/pauses-until-the-records-are-needed", "TestScripts", fetchPause, "timeLeft/2", "timeLeft"),
 
