@@ -43,6 +43,7 @@ func steadyRows() []row {
 		with("concurrency", "Concurrency(256), 20 ms handler", worker.Job{Concurrency: 256, Call: 20 * time.Millisecond}, kgoClients),
 		with("share", "share group with a claim log", worker.Job{Shared: true}, kgoShare),
 		with("batchwait", "BatchWait(50ms)", worker.Job{BatchWait: 50 * time.Millisecond}, untuned),
+		with("batchwait300", "BatchWait(300ms)", worker.Job{BatchWait: 300 * time.Millisecond}, untuned),
 		with("minbytes", "FetchMinBytes(256 KiB), FetchMaxWait(20ms)", worker.Job{FetchWait: 20 * time.Millisecond}, untuned),
 	}
 }
