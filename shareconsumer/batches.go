@@ -36,7 +36,7 @@ type decoder struct {
 // earlier one had records: its own consumer would fetch the rest again. A share group has acquired the rest already.
 func (d decoder) decode(raw []byte, first, last int64) (recs []*kgo.Record, damaged []damagedRange) {
 	passed := first
-	batches := splitBatches(raw)
+	batches, isComplete := splitBatches(raw)
 	for i := 0; i < len(batches) && passed <= last; i++ {
 		fp, next := d.process(passed, batches[i])
 		err := fp.Err
@@ -55,9 +55,13 @@ func (d decoder) decode(raw []byte, first, last int64) (recs []*kgo.Record, dama
 		}
 		damaged = append(damaged, bad)
 	}
-	// A full fetch may end in the middle of a batch. The broker has not acquired that batch, so no acquired offset of
-	// a healthy fetch is in this range.
-	return recs, append(damaged, damagedRange{passed, math.MaxInt64, errIncomplete})
+	// A full fetch may end in the middle of a batch, but then the broker has acquired none of its offsets. Behind a
+	// complete last batch, acquired offsets are gaps: in a compacted log, the broker's record limit can fall between two
+	// batches, and it sends only those up to there.
+	if !isComplete {
+		damaged = append(damaged, damagedRange{passed, math.MaxInt64, errIncomplete})
+	}
+	return recs, damaged
 }
 
 // process decodes a batch with kgo. next is the offset at which kgo has stopped.
@@ -86,8 +90,9 @@ const (
 	messageHeader = 26
 )
 
-// splitBatches returns the complete batches at the beginning of raw.
-func splitBatches(raw []byte) (batches []rawBatch) {
+// splitBatches returns the complete batches at the beginning of raw. isComplete means that there is at least one, and
+// that nothing else follows.
+func splitBatches(raw []byte) (batches []rawBatch, isComplete bool) {
 	for len(raw) >= messageHeader {
 		header := batchHeader
 		if rawBatch(raw).isMessage() {
@@ -100,7 +105,7 @@ func splitBatches(raw []byte) (batches []rawBatch) {
 		batches = append(batches, raw[:size])
 		raw = raw[size:]
 	}
-	return batches
+	return batches, len(batches) > 0 && len(raw) == 0
 }
 
 func (b rawBatch) isMessage() bool { return b[16] < 2 }

@@ -97,11 +97,7 @@ func drawFetch(tb testing.TB, rnd *rand.Rand) damagedFetch {
 		isFramed = isFramed && keepsFrame
 		next = b.last + 1 + rnd.Int64N(2)
 	}
-	if rnd.IntN(10) == 0 { // the broker has acquired a batch that the response lacks
-		f.last++
-		f.exists[f.last] = true
-		f.isDamaged = true
-	}
+	f.last += rnd.Int64N(2) // the broker's record limit may fall among offsets that compaction has removed
 	return f
 }
 
@@ -208,7 +204,7 @@ func TestSearchFindsOrReportsEachDroppedRecordWhicheverBatchIsDamaged(t *testing
 		isFound := make(map[int64]bool)
 		for rest := f.raw; len(g.unread) > 0; {
 			// A broker begins its response with the batch that has the requested offset.
-			for batches := splitBatches(rest); len(batches) > 1 && batches[1].baseOffset() <= g.unread[0].First; batches = batches[1:] {
+			for batches, _ := splitBatches(rest); len(batches) > 1 && batches[1].baseOffset() <= g.unread[0].First; batches = batches[1:] {
 				rest = rest[len(batches[0]):]
 			}
 			for _, r := range g.decode(&kmsg.FetchResponseTopicPartition{RecordBatches: rest}) {

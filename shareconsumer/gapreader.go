@@ -116,7 +116,7 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 // Unlike a [decoder], it gives kgo all batches together, because a marker ends the aborted transaction of earlier ones.
 func (g *gapReader) decodeIntact(rp *kmsg.FetchResponseTopicPartition, from int64) (_ kgo.FetchPartition, next int64, rest []rawBatch) {
 	next = from
-	rest = splitBatches(rp.RecordBatches)
+	rest, _ = splitBatches(rp.RecordBatches)
 	isIntact := true
 	fp, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
 		Offset: from, IsolationLevel: kgo.ReadCommitted(), Topic: g.topic, Partition: g.partition.Index,

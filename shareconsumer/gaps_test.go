@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -134,6 +135,7 @@ func TestCompactedOffsetsAreGaps(t *testing.T) {
 					require.NoError(k, k.raw.ProduceSync(k.Ctx(), r).FirstErr())
 					end = r.Offset + 1
 				}
+				write(&kgo.Record{Key: []byte("first"), Value: []byte("first")})
 				for i := range keys * rounds {
 					write(&kgo.Record{Key: fmt.Append(nil, "k", i%keys), Value: fmt.Append(nil, i)})
 				}
@@ -143,7 +145,8 @@ func TestCompactedOffsetsAreGaps(t *testing.T) {
 					left = k.offsets(k.Topic)
 					return len(left) < keys*rounds/2
 				}, 30*time.Second, 150*time.Millisecond, "the log is compacted")
-				c := k.consumer()
+				// The first fetch acquires ten offsets. Kafka sends only the first record's batch, since the others have none.
+				c := k.consumer(shareconsumer.MaxRecords(10))
 				got := make(map[int64]int)
 				for ctx := k.Ctx(); got[end-1] == 0; {
 					b, err := c.Poll(ctx, 10)
