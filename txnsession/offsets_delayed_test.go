@@ -16,6 +16,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -195,5 +196,28 @@ func TestOffsetsThatAreSentOnceSurviveADelayedCopy(t *testing.T) {
 		committed, err := kadm.NewClient(e.Client.KgoClient()).FetchOffsets(ctx, "g")
 		require.NoError(t, err)
 		require.EqualValues(t, bubble.IfFollowed(isFollowed, 2, 1), committed["orders"][0].At)
+	})
+}
+
+// docs/lost-markers.md advises keeping transaction.partition.verification.enable on, as it always is in txntest.
+func TestPartitionVerificationKeepsDelayedOffsetsFromRewindingAGroup(t *testing.T) {
+	onTV0(t, func(t *testing.T, k *kit) {
+		commit := func(s *txnsession.Session, partition int32, offset int64) {
+			require.NoError(t, s.Begin(k.Ctx()))
+			offsets := map[string]map[int32]kgo.EpochOffset{k.Topic: {partition: {Epoch: -1, Offset: offset}}}
+			require.NoError(t, s.SendOffsets(k.Ctx(), offsets, txnsession.Unfenced("g")))
+			require.NoError(t, s.Commit(k.Ctx()))
+		}
+		s := k.ready("id")
+		delayed := k.inject(kmsg.TxnOffsetCommit, faultnet.CutLate, 1, 0)
+		commit(s, 0, 10)
+		require.Equal(t, 1, delayed.Hits())
+		commit(k.ready("next-owner"), 0, 20)
+
+		require.NoError(t, delayed.Deliver(k.Ctx()))
+		commit(s, 1, 1) // its marker would commit the delayed copy too
+		offset, err := readback.GroupOffset(k.Ctx(), k.kgo(), "g", k.Topic)
+		require.NoError(t, err)
+		require.EqualValues(t, 20, offset)
 	})
 }

@@ -19,25 +19,10 @@ func (g GroupMetadata) WithOffsetMetadata(metadata map[string]map[int32]string) 
 	for topic, parts := range metadata {
 		for index, text := range parts {
 			texts[partition{Topic: topic, Index: index}] = text
-			if g.rejected == nil {
-				g.rejected = checkOffsetText(topic, index, text)
-			}
 		}
 	}
 	g.texts = &texts
 	return g
-}
-
-// checkOffsetText rejects a text that a broker would not reject in its response.
-func checkOffsetText(topic string, index int32, text string) error {
-	const subject = "the offset metadata for partition %d of topic %q"
-	switch {
-	case len(text) > math.MaxInt16: // the broker would close the connection at each attempt
-		return fmt.Errorf(subject+" has %d bytes; shorten it: %w", index, topic, len(text), kerr.OffsetMetadataTooLarge)
-	case !utf8.ValidString(text): // the broker would store it with other bytes
-		return fmt.Errorf(subject+" is not valid UTF-8; encode it, for example in base64", index, topic)
-	}
-	return nil
 }
 
 // textsByPartition returns the metadata to commit with the offsets, or nil.
@@ -46,4 +31,20 @@ func (g GroupMetadata) textsByPartition() map[partition]string {
 		return nil
 	}
 	return *g.texts
+}
+
+// checkMetadata returns an error for a text of c that a broker can neither store nor reject in its response.
+func (c *offsetsCall) checkMetadata() error {
+	const subject = "the offset metadata for partition %d of topic %q"
+	for p, text := range c.metadata {
+		_, isSent := c.offsets[p.Topic][p.Index]
+		switch {
+		case !isSent:
+		case len(text) > math.MaxInt16: // the broker would close the connection at each attempt
+			return fmt.Errorf(subject+" has %d bytes; shorten it: %w", p.Index, p.Topic, len(text), kerr.OffsetMetadataTooLarge)
+		case !utf8.ValidString(text): // the broker would store it with other bytes
+			return fmt.Errorf(subject+" is not valid UTF-8; encode it, for example in base64", p.Index, p.Topic)
+		}
+	}
+	return nil
 }

@@ -37,7 +37,7 @@ func TestOffsetMetadataIsCommittedOrAbortedWithItsOffset(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
 		s := k.begun("id")
-		texts := map[int32]string{0: "página 8", 2: "without an offset"}
+		texts := map[int32]string{0: "página 8", 2: "without an offset, even \xff is ignored"}
 		group := k.groupWithTexts(texts)
 		texts[0] = "changed afterward"
 		require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0, 1), group))
