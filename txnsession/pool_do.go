@@ -29,7 +29,7 @@ const endGrace = 10 * time.Second
 // usually because the pool keeps trying to commit. After any other error they never do,
 // and the caller may retry. The errors of [Pool.Acquire] apply.
 //
-// fn should leave the end of the transaction to Do. If it has committed and returns nil, so
+// fn should leave the end of the transaction to Do; for a two-phase commit, use [Pool.Prepare]. If it has committed and returns nil, so
 // does Do. If it has aborted and returns nil, Do's error is [IsNotCommitted]. If fn
 // returns an error although records are or may be committed, Do's error wraps fn's and is
 // [IsOutcomeUnknown], because a retry is not safe. That includes any error after Prepare: fn
@@ -47,6 +47,11 @@ func (p *Pool) Do(ctx context.Context, fn func(context.Context, *Session) error)
 	if fn == nil {
 		return &Error{Op: "do", Err: errors.New("the function is nil"), flags: isNeverSent}
 	}
+	return p.serve(ctx, fn, func(ctx context.Context, s *Session) error { return s.commitRequest(ctx) })
+}
+
+// serve runs one call of Do or Prepare. finish commits or prepares the transaction after fn has returned nil.
+func (p *Pool) serve(ctx context.Context, fn, finish func(context.Context, *Session) error) error {
 	s, err := p.acquire(ctx, false)
 	if err != nil {
 		return err
@@ -55,13 +60,13 @@ func (p *Pool) Do(ctx context.Context, fn func(context.Context, *Session) error)
 	ctx, request := s.lendToDo(ctx)
 	hasFailed := true // also if fn panics
 	defer func() { request.hasFailed.Store(hasFailed) }()
-	err = s.runRequest(ctx, fn)
+	err = s.runRequest(ctx, fn, finish)
 	hasFailed = err != nil
 	return err
 }
 
-// runRequest runs the transaction of a Do that has acquired s.
-func (s *Session) runRequest(ctx context.Context, fn func(context.Context, *Session) error) error {
+// runRequest runs the transaction of a Do or Prepare that has acquired s.
+func (s *Session) runRequest(ctx context.Context, fn, finish func(context.Context, *Session) error) error {
 	if err := s.Begin(ctx); err != nil {
 		return err
 	}
@@ -70,7 +75,7 @@ func (s *Session) runRequest(ctx context.Context, fn func(context.Context, *Sess
 	commitsBefore := s.commitCount()
 	err := fn(ctx, s)
 	if err == nil {
-		err = s.commitRequest(ctx)
+		err = finish(ctx, s)
 	}
 	invitesRetry := err != nil && (!IsOutcomeUnknown(err) || IsNotCommitted(err))
 	if invitesRetry && s.mayHaveCommitted(commitsBefore) {
