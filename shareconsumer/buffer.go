@@ -33,13 +33,11 @@ func (b *recordBuffer) pop() *lockedRecord {
 	return r
 }
 
-// returnedFirst moves the records of aborted transactions to the front, since their locks
-// expire earlier. It sorts them because a partition's records may come from several
-// transactions.
+// returnedFirst moves the records of aborted transactions and rewound batches to the front, since their locks
+// expire earlier. It sorts them because a partition's records may come from several of those.
 func (b *recordBuffer) returnedFirst() {
 	slices.SortStableFunc(b.recs[b.head:], func(x, y *lockedRecord) int {
-		xReturned := !x.returnedAt.IsZero()
-		yReturned := !y.returnedAt.IsZero()
+		xReturned, yReturned := x.wasPolled(), y.wasPolled()
 		switch {
 		case !xReturned && !yReturned:
 			return 0

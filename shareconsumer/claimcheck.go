@@ -78,11 +78,12 @@ func (cl *claims) startCheck() *claimCheck {
 	pr.work.Go(func() {
 		defer close(check.done)
 		check.err = cl.runCheck(pr.closing, check, topics)
+		pr.mu.Lock()
+		defer pr.mu.Unlock()
+		cl.txns.readFault.note(check.err)
 		if check.err != nil {
 			return
 		}
-		pr.mu.Lock()
-		defer pr.mu.Unlock()
 		cl.opened = true
 		cl.check = nil
 		cl.setChecked(topics)

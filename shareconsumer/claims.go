@@ -290,6 +290,7 @@ func (w claimWriter) Flush(ctx context.Context) error {
 	src := out.Source(writer.SourceOptions{Partitioner: kgo.ManualPartitioner(), Topic: cl.log.Topic(), NeverWaits: true, Explain: cl.log.ExplainWrite})
 	// A canceled Commit can be retried, but canceling a record's context fails the transaction.
 	src.Produce(context.WithoutCancel(ctx), &kgo.Record{Value: claimlog.Record{Claim: written.claim}.Encode()}, func(r *kgo.Record, err error) {
+		w.txns.noteResult(&w.txns.writeFault, err)
 		if err != nil { // the transaction has failed
 			cl.failPollIfLost(err)
 			return
@@ -369,6 +370,7 @@ func (cv claimValidator) Flush(ctx context.Context) error {
 	began := time.Now()
 	for _, w := range written {
 		validation, err := cl.log.Validate(ctx, w.claim, w.producerID, w.offset)
+		cv.txns.noteResult(&cv.txns.readFault, err)
 		if err != nil {
 			cl.failPollIfLost(err)
 			return err

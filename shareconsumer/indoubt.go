@@ -203,6 +203,7 @@ func (cl *claims) resolveLoop() {
 			err = read(pr.closing)
 		}
 		pr.mu.Lock()
+		cl.txns.readFault.note(err)
 		if err == nil {
 			failures = 0
 			if !cl.mustReadToEnd { // otherwise the unread part of the log may claim some records

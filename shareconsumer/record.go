@@ -103,7 +103,10 @@ func (r *lockedRecord) isRenewable() bool { return r.isUnacked() || r.isRenewedI
 // mu is held.
 func (r *lockedRecord) isUntouched() bool { return r.deliveryCount == 1 && r.returnedAt.IsZero() }
 
-// isGone reports whether a record from a transaction can no longer be acknowledged or
+// wasPolled reports whether Poll has returned the record in this delivery. mu is held.
+func (r *lockedRecord) wasPolled() bool { return r.handouts > 0 || !r.returnedAt.IsZero() }
+
+// isGone reports whether a record from a transaction or a rewind can no longer be acknowledged or
 // requeued.
 func (r *lockedRecord) isGone(now time.Time) bool {
 	return r.hasLostLock(now) || r.redelivered || r.from.proto.isClosing()
@@ -205,7 +208,7 @@ func (r *Record) AcquisitionDeadline() time.Time {
 	return r.lock.deadline.Add(-pr.tc.Ahead())
 }
 
-// Batch is the result of a Poll.
+// Batch is the result of a Poll. If you cannot finish its records, call [Batch.Rewind].
 type Batch struct {
 	// Records holds the polled records, in order within each partition.
 	Records []*Record

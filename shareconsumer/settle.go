@@ -47,33 +47,13 @@ func (t *transactions) takeStaged(s *txnsession.Session) []*lockedRecord {
 	return recs
 }
 
-// requeue buffers fresh copies of an uncommitted transaction's records for Poll. Records
-// without a copy are released. mu is held.
+// requeue buffers fresh copies of an uncommitted transaction's records for Poll. mu is held.
 func (t *transactions) requeue(recs []*lockedRecord, copies map[*lockedRecord]*kgo.Record) {
 	now := t.proto.now()
-	var release []*lockedRecord
 	for _, r := range recs {
-		fresh := copies[r]
-		switch {
-		case r.isGone(now):
-			r.finishLost()
-		case fresh == nil || !t.proto.isWanted(r.from.partition.topic):
-			r.stage = delivered
-			r.returnedAt = now
-			release = append(release, r)
-		default:
-			r.stage = buffered
-			r.returnedAt = now
-			r.record = fresh
-			t.proto.buffer.push(r)
-			continue
-		}
-		if fresh != nil { // the state changed after the record was copied
-			t.proto.unbuffered = append(t.proto.unbuffered, fresh)
-		}
+		r.returnedAt = now
 	}
-	t.proto.buffer.returnedFirst()
-	t.proto.mark(kgo.AckRelease, release)
+	t.proto.requeue(recs, copies)
 }
 
 // resume continues work that was waiting for a transaction to end. mu is held.
@@ -83,9 +63,7 @@ func (t *transactions) resume() {
 	t.proto.wakeWaiters()
 }
 
-// copiesToReturn returns fresh copies of the records that Poll must return again, since the
-// application may have modified the originals. It calls the buffered hooks before Poll can
-// return the copies.
+// copiesToReturn returns fresh copies of the staged records that Poll must return again.
 func (st stager) copiesToReturn() map[*lockedRecord]*kgo.Record {
 	pr := st.txns.proto
 	if pr.cfg.releaseOnAbort {
@@ -99,11 +77,7 @@ func (st stager) copiesToReturn() map[*lockedRecord]*kgo.Record {
 		}
 	}
 	pr.mu.Unlock()
-	copies := pr.reread(recs, true) // the broker redelivers any that cannot be copied
-	for _, rec := range copies {
-		pr.hooks.buffered(rec)
-	}
-	return copies
+	return pr.copiesToBuffer(recs)
 }
 
 // recordCommit keeps the share sessions of committed records open until their brokers have

@@ -19,6 +19,10 @@ type transactions struct {
 	renewing       map[*txnsession.Session]time.Time       // for each session whose staged records AutoRenew covers, since when its timeout counts
 	lastStamp      uint32                                  // the stamp of the last call of checkAndStamp
 	commitsKnownAt time.Time                               // when the brokers are assumed to have the markers of all commits so far
+
+	// A log that can be read may still reject claims, so a successful read must not end a write's fault.
+	readFault  claimLogFault // of checking, reading and validating
+	writeFault claimLogFault // of staging records and writing their claim
 }
 
 func (t *transactions) init(pr *protocol) {
@@ -37,7 +41,9 @@ func (t *transactions) init(pr *protocol) {
 // the group in this process uses one.
 func (t *transactions) prepare(ctx context.Context) error {
 	if t.claims == nil {
-		return t.checkSiblings(ctx)
+		err := t.checkSiblings(ctx)
+		t.noteResult(&t.readFault, err)
+		return err
 	}
 	return t.claims.prepare(ctx)
 }

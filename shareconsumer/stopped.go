@@ -1,0 +1,60 @@
+package shareconsumer
+
+import (
+	"cmp"
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+)
+
+// Err returns why the consumer cannot continue until a person acts, or nil. It sends no request and does not block,
+// so a loop's condition or a probe can call it.
+//
+//   - After Close has begun, the error matches [ErrClosed]. After the netclient is closed, it matches
+//     kgo.ErrClientClosed.
+//   - Once a Poll or a transaction has found the claim log unusable, it matches [ErrClaimLogConfig] or
+//     [ErrClaimLogLost]. If a transaction needs a claim log and the consumer has none, it matches
+//     [ErrTransactionalAcksUnsupported]. If you fix the cause and the failed step then succeeds, Err is nil again.
+//
+// Err is nil before the first Poll, and while the consumer retries by itself: during an outage, after it has lost its
+// membership or its locks, and while a topic or an ACL of its input is missing. Poll reports those errors.
+func (c *Consumer) Err() error {
+	pr := &c.proto
+	if pr.tc == nil {
+		return pr.fail(opStopped, errNoClient)
+	}
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	if pr.isClosing() {
+		return pr.fail(opStopped, ErrClosed)
+	}
+	select {
+	case <-pr.tc.Done():
+		return pr.fail(opStopped, kgo.ErrClientClosed)
+	default:
+	}
+	if err := cmp.Or(c.txns.readFault.err, c.txns.writeFault.err); err != nil {
+		return pr.fail(opStopped, err)
+	}
+	return nil
+}
+
+const opStopped = "stopped"
+
+// claimLogFault is why one use of the claim log fails until a person acts. protocol.mu guards it.
+type claimLogFault struct{ err error }
+
+// note takes the result of an attempt. A transient error shows neither a fault nor its end.
+func (f *claimLogFault) note(err error) {
+	needsPerson := errors.Is(err, ErrClaimLogConfig) || errors.Is(err, ErrClaimLogLost) || errors.Is(err, ErrTransactionalAcksUnsupported)
+	if err == nil || needsPerson {
+		f.err = err
+	}
+}
+
+// noteResult calls f.note. mu is not held.
+func (t *transactions) noteResult(f *claimLogFault, err error) {
+	t.proto.mu.Lock()
+	defer t.proto.mu.Unlock()
+	f.note(err)
+}
