@@ -219,11 +219,15 @@ linters:
       - path: txnsession/.*_test\.go$
         source: defer tx\.Rollback\(\)|fmt\.Println\(l\)
         linters: [errcheck, forbidigo]
-      # These recipes return nil at a shutdown, show a worker's loop in one function, and share setUpGroup with a guide.
+      # These programs are tested as users have copied them, with a worker's loop in one function.
       - path: examples/recipes/sessions/
         linters: [funlen, gocognit, nilerr, unparam]
+      # A recipe sleeps to back off, and not to wait for something.
+      - path: examples/recipes/[a-z]+/main\.go$
+        text: time\.Sleep
+        linters: [forbidigo]
       # Tests may be long tables, and are not what is to be fast or secret.
-      - path: (_test\.go$|internal/testkit/|e2e/|examples/internal/)
+      - path: (_test\.go$|internal/testkit/|e2e/|examples/(recipes/)?internal/)
         linters: [dupl, errchkjson, funlen, gocognit, gosec, inamedparam, nilnil, noctx, perfsprint, prealloc, thelper, unparam]
       # In a testing/synctest bubble a sleep moves the bubble's clock, no other.
       - path: (heartbeat|internal/testkit/faultnet|internal/kafka/transport/cache_internal).*_test\.go$

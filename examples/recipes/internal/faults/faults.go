@@ -1,0 +1,122 @@
+//go:build unix
+
+package main
+
+import (
+	"context"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+// The roles of what a fault hits.
+const (
+	worker    = "worker"
+	committer = "committer"
+	node      = "node"
+)
+
+type fault string
+
+const (
+	killed fault = "killed"
+	frozen fault = "frozen"
+	cutOff fault = "cut off"
+)
+
+var faults = []fault{killed, frozen, cutOff}
+
+// target is what a fault hits.
+type target interface {
+	// begin starts a fault, and returns whom it has hit. end undoes it.
+	begin(fault, *rand.Rand) (role, name string, end func(context.Context) error, _ error)
+}
+
+// disturb gives a target each fault in turn. Some last for longer than a lock, a group session and a request's timeout.
+func (r *run) disturb(ctx context.Context, t target, stream uint64, until time.Time) error {
+	rnd := rand.New(rand.NewPCG(r.seed, stream))
+	between := func(least, most time.Duration) time.Duration {
+		return least + time.Duration(rnd.Int64N(int64(most-least)))
+	}
+	for turn := rnd.IntN(len(faults)); wait.Sleep(ctx, between(10*time.Second, 25*time.Second)); turn++ {
+		if time.Now().After(until) {
+			return nil
+		}
+		f := faults[turn%len(faults)]
+		lasts := between(time.Second, 8*time.Second)
+		if isLong := rnd.IntN(3) == 0; isLong && f != killed {
+			lasts = between(32*time.Second, 50*time.Second)
+		}
+		role, name, end, err := t.begin(f, rnd)
+		if err != nil {
+			return err
+		}
+		log.Printf("%s %s is %s for %v", role, name, f, lasts.Round(time.Second))
+		wait.Sleep(ctx, lasts)
+		if err := end(ctx); err != nil {
+			return err
+		}
+		r.faults.add(role, f)
+	}
+	return context.Cause(ctx)
+}
+
+// nodes is a cluster of which one node at a time has a fault.
+type nodes struct{ cluster *kafkatest.Cluster }
+
+func (n *nodes) begin(f fault, rnd *rand.Rand) (role, name string, end func(context.Context) error, err error) {
+	c := n.cluster
+	id := 1 + rnd.IntN(c.Spec().Nodes)
+	switch f {
+	case killed:
+		err = c.Kill(id)
+		end = func(ctx context.Context) error { return c.Restart(ctx, id) }
+	case frozen:
+		err = c.Stop(id)
+		end = func(context.Context) error { return c.Continue(id) }
+	case cutOff:
+		err = c.CutOff(id)
+		end = func(context.Context) error { return c.Reconnect(id) }
+	}
+	return node, fmt.Sprint(id), end, err
+}
+
+// tally counts the faults that have happened.
+type tally struct {
+	mu     sync.Mutex
+	counts map[string]int
+}
+
+func describe(role string, f fault) string { return role + " " + string(f) }
+
+func (t *tally) add(role string, f fault) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.counts == nil {
+		t.counts = make(map[string]int)
+	}
+	t.counts[describe(role, f)]++
+}
+
+// String and check are called after the faults have ended.
+func (t *tally) String() string { return fmt.Sprint(t.counts) }
+
+func (t *tally) check(hasCommitter bool) error {
+	roles := []string{worker, node}
+	if hasCommitter {
+		roles = append(roles, committer)
+	}
+	for _, role := range roles {
+		for _, f := range faults {
+			if t.counts[describe(role, f)] == 0 {
+				return fmt.Errorf("no %s was %s; raise -duration", role, f)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,184 @@
+//go:build unix
+
+// Command faults runs a hand-written recipe, as published, on three real Kafka nodes. It kills, freezes and cuts off
+// the recipe's processes and the nodes. It fails if an order has no bill or several, if a process exits by itself, or if
+// one of the faults has not happened. Run it in the module of the recipes:
+//
+//	go run ./internal/faults -recipe sharehandoff -duration 5m
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"log"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/wait"
+)
+
+// recipe says how to run a package of the module.
+type recipe struct {
+	store    string // the value of -store within the run's directory, or "" if the recipe has no committer
+	newInput func(*run) input
+}
+
+var recipes = map[string]recipe{
+	"shareworker":     {newInput: newOrders},
+	"consumergroup":   {newInput: newOrders},
+	"sharehandoff":    {store: ".", newInput: newOrders},
+	"writercommitter": {store: "batches.db", newInput: newBatches},
+}
+
+var workerNames = []string{"a", "b"}
+
+// run is one recipe on its own cluster.
+type run struct {
+	recipe
+
+	name     string
+	dir      string // has the program, its store and the processes' logs
+	duration time.Duration
+	seed     uint64
+	cluster  *kafkatest.Cluster
+	faults   tally
+
+	committers, workers []*process
+}
+
+func main() {
+	var r run
+	flag.StringVar(&r.name, "recipe", "", "shareworker, consumergroup, sharehandoff or writercommitter")
+	flag.DurationVar(&r.duration, "duration", 5*time.Minute, "how long the faults continue; each kind needs about 3m")
+	flag.Uint64Var(&r.seed, "seed", rand.Uint64(), "the seed of the faults' order and lengths")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	err := r.run(ctx)
+	stop()
+	if err != nil {
+		log.Printf("FAILED with -seed %d; the logs are in %s: %v", r.seed, r.dir, err)
+		os.Exit(1)
+	}
+	_ = os.RemoveAll(r.dir) // a temporary directory
+}
+
+func (r *run) run(ctx context.Context) (err error) {
+	var isKnown bool
+	if r.recipe, isKnown = recipes[r.name]; !isKnown {
+		return fmt.Errorf("there is no recipe %q", r.name)
+	}
+	if r.dir, err = os.MkdirTemp("", "ktxn-"+r.name); err != nil {
+		return err
+	}
+	if out, err := exec.CommandContext(ctx, "go", "build", "-o", r.program(), "./"+r.name).CombinedOutput(); err != nil {
+		return fmt.Errorf("building the recipe: %w\n%s", err, out)
+	}
+	spec := kafkatest.ThreeNodes()
+	spec.Proxied = true
+	spec.Overrides += "\ngroup.share.delivery.count.limit=10" // so that the run can require every order
+	if r.cluster, err = kafkatest.Start(ctx, spec); err != nil {
+		return err
+	}
+	defer r.cluster.Close()
+	for _, topic := range []string{"orders", "bills", "bad-orders"} {
+		if err := r.cluster.CreateTopic(ctx, topic, 6); err != nil {
+			return err
+		}
+	}
+
+	ctx, fail := context.WithCancelCause(ctx)
+	defer fail(nil)
+	defer r.killAll()
+	err = r.disturbAndCheck(ctx, fail)
+	return errors.Join(context.Cause(ctx), err)
+}
+
+func (r *run) program() string { return filepath.Join(r.dir, r.name) }
+
+// disturbAndCheck starts the processes, which call fail if they exit by themselves.
+func (r *run) disturbAndCheck(ctx context.Context, fail func(error)) error {
+	in := r.newInput(r)
+	if err := r.startAll(ctx, in, fail); err != nil {
+		return err
+	}
+	group, ctxOfFaults := errgroup.WithContext(ctx)
+	until := time.Now().Add(r.duration)
+	group.Go(func() error { return in.feed(ctxOfFaults, until) })
+	group.Go(func() error { return r.disturb(ctxOfFaults, &nodes{cluster: r.cluster}, 0, until) })
+	for i, p := range r.processes() {
+		group.Go(func() error { return r.disturb(ctxOfFaults, p, uint64(i+1), until) })
+	}
+	if err := group.Wait(); err != nil {
+		return err
+	}
+
+	log.Print("the faults have ended")
+	if err := awaitOutput(ctx, r.cluster, in.values()); err != nil {
+		return err
+	}
+	for _, p := range r.processes() {
+		if err := p.interrupt(ctx); err != nil {
+			return err
+		}
+	}
+	if err := checkOutput(ctx, r.cluster, in.values()); err != nil {
+		return err
+	}
+	log.Printf("%s: each of %d orders has one bill or dead letter, after %v", r.name, len(in.values()), &r.faults)
+	return r.faults.check(len(r.committers) > 0)
+}
+
+// startAll starts the committers first, since one of them creates the store.
+func (r *run) startAll(ctx context.Context, in input, fail func(error)) error {
+	start := func(role, name string, args ...string) (*process, error) {
+		if r.store != "" {
+			args = append(args, "-store", filepath.Join(r.dir, r.store))
+		}
+		p, err := newProcess(r, role, name, args, fail)
+		if err != nil {
+			return nil, err
+		}
+		return p, p.start()
+	}
+	for i := 0; i < 2 && r.store != ""; i++ {
+		p, err := start(committer, fmt.Sprint(i), "-committer")
+		if err != nil {
+			return err
+		}
+		r.committers = append(r.committers, p)
+		for !in.isReady(ctx) {
+			if !wait.Sleep(ctx, 100*time.Millisecond) {
+				return context.Cause(ctx)
+			}
+		}
+	}
+	for _, name := range workerNames {
+		p, err := start(worker, name, "-name", name)
+		if err != nil {
+			return err
+		}
+		r.workers = append(r.workers, p)
+	}
+	return nil
+}
+
+// processes returns the workers before the committers, which is the order in which to stop them.
+func (r *run) processes() []*process { return slices.Concat(r.workers, r.committers) }
+
+func (r *run) killAll() {
+	for _, p := range r.processes() {
+		p.kill()
+		p.network.close()
+	}
+}

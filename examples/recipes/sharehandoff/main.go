@@ -1,0 +1,196 @@
+// Command sharehandoff bills each order of a share group exactly once. Workers prepare the transactions, and a
+// committer in another process commits them.
+package main
+
+import (
+	"context"
+	"crypto/sha256"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// A billFunc returns an order's bill or its dead letter. After an error, it gets the order again.
+type billFunc func(context.Context, *shareconsumer.Record) (*kgo.Record, error)
+
+func billOrder(_ context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
+	if len(order.Value) == 0 { // a retry cannot help
+		return &kgo.Record{Topic: "bad-orders", Key: order.Key, Value: order.Value}, nil
+	}
+	return &kgo.Record{Topic: "bills", Key: order.Key, Value: order.Value}, nil
+}
+
+func runWorker(ctx context.Context, nc *netclient.Client, db store, name string, bill billFunc) error {
+	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
+		return err
+	}
+	settings := map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+	if err := shareconsumer.SetGroupConfig(ctx, nc, "shared-billing", settings); err != nil {
+		return err
+	}
+	orders, err := shareconsumer.New(nc, "shared-billing", shareconsumer.Topics("orders"),
+		shareconsumer.ClaimLog("ktxn-claims"), shareconsumer.AutoRenew())
+	if err != nil {
+		return err
+	}
+	defer orders.Close(ctx)
+	pool, err := txnsession.NewPool(nc, name, 16, txnsession.TransactionTimeout(10*time.Minute))
+	if err != nil {
+		return err
+	}
+	defer pool.Close(ctx)                        // leaves prepared transactions to the committer
+	if err := pool.Initialize(ctx); err != nil { // aborts what a killed predecessor left open
+		return err
+	}
+
+	for ctx.Err() == nil && pool.Err() == nil && orders.Err() == nil {
+		batch, err := orders.Poll(ctx, 500)
+		if len(batch.Records) > 0 { // possible despite an error
+			err = errors.Join(err, handOff(ctx, pool, orders, db, batch.Records, bill))
+		}
+		hasFailed := err != nil || len(batch.Errs) > 0
+		if hasFailed && ctx.Err() == nil {
+			slog.Warn("retrying", "err", err, "partitions", batch.Errs)
+			batch.Rewind() // skips the orders that are prepared
+			time.Sleep(time.Second)
+		}
+	}
+	return errors.Join(pool.Err(), orders.Err())
+}
+
+func handOff(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer.Consumer, db store, batch []*shareconsumer.Record, bill billFunc) error {
+	var bills []*kgo.Record
+	for _, order := range batch { // before the transaction, which holds back the consumers of bills
+		b, err := bill(ctx, order)
+		if err != nil {
+			return err
+		}
+		bills = append(bills, b)
+	}
+	txn, err := pool.Prepare(ctx, func(ctx context.Context, session *txnsession.Session) error {
+		out, err := producer.For(session)
+		if err != nil {
+			return err
+		}
+		for _, b := range bills {
+			out.Produce(ctx, b, nil) // Prepare reports a failure
+		}
+		return orders.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch...)...)
+	})
+	if err != nil {
+		return err
+	}
+	for { // an unsaved transaction would block its orders and all consumers until its timeout
+		err := db.save(txn)
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		slog.Warn("unable to save a transaction", "err", err)
+		time.Sleep(time.Second)
+	}
+}
+
+func runCommitter(ctx context.Context, nc *netclient.Client, db store) error {
+	committer, err := txnsession.NewCommitter(nc)
+	if err != nil {
+		return err
+	}
+	for tick := time.Tick(time.Second); ctx.Err() == nil; <-tick {
+		pending, err := db.pending()
+		attempt, cancel := context.WithTimeout(ctx, 30*time.Second) // Commit retries until then
+		for _, r := range committer.Commit(attempt, pending) {
+			err = errors.Join(err, r.Err)
+			hasEnded := r.Status == txnsession.WasCommitted || r.Status == txnsession.WasAborted
+			if hasEnded || errors.Is(r.Err, txnsession.ErrOutcomeLost) { // the claim log has the outcome
+				err = errors.Join(err, db.remove(r.Txn))
+			}
+		}
+		cancel()
+		if err != nil && ctx.Err() == nil {
+			slog.Warn("unable to commit every transaction", "err", err)
+		}
+	}
+	return nil
+}
+
+// store is a set of transactions, each in a file of an existing directory.
+type store string
+
+func (dir store) path(txn txnsession.PreparedTxn) string {
+	return filepath.Join(string(dir), fmt.Sprintf("%x.txn", sha256.Sum256([]byte(txn.String()))))
+}
+
+// save adds txn, and can be repeated. It needs no fsync: a transaction that the store loses is aborted at its timeout.
+func (dir store) save(txn txnsession.PreparedTxn) error {
+	partial := dir.path(txn) + ".tmp" // so that pending never reads half a text
+	if err := os.WriteFile(partial, []byte(txn.String()), 0o600); err != nil {
+		return err
+	}
+	return os.Rename(partial, dir.path(txn))
+}
+
+// pending returns the transactions that it can read, even if it also returns an error.
+func (dir store) pending() (txns []txnsession.PreparedTxn, errs error) {
+	files, errs := os.ReadDir(string(dir))
+	for _, file := range files {
+		if filepath.Ext(file.Name()) != ".txn" {
+			continue
+		}
+		var txn txnsession.PreparedTxn
+		text, err := os.ReadFile(filepath.Join(string(dir), file.Name()))
+		if err == nil {
+			err = txn.UnmarshalText(text)
+		}
+		if err == nil {
+			txns = append(txns, txn)
+		} else if !errors.Is(err, fs.ErrNotExist) { // otherwise another committer has removed it
+			errs = errors.Join(errs, fmt.Errorf("%s: %w", file.Name(), err))
+		}
+	}
+	return txns, errs
+}
+
+func (dir store) remove(txn txnsession.PreparedTxn) error {
+	if err := os.Remove(dir.path(txn)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+func main() {
+	brokers := flag.String("brokers", "localhost:9092", "the seed brokers, separated by commas")
+	dir := flag.String("store", ".", "the directory that all processes share")
+	name := flag.String("name", "biller", "this worker's own name, which it keeps across restarts")
+	isCommitter := flag.Bool("committer", false, "be the committer instead of a worker")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	nc, err := netclient.New(kgo.SeedBrokers(strings.Split(*brokers, ",")...))
+	if err == nil {
+		if *isCommitter {
+			err = runCommitter(ctx, nc, store(*dir))
+		} else {
+			err = runWorker(ctx, nc, store(*dir), *name, billOrder)
+		}
+		nc.Close()
+	}
+	stop()
+	if err != nil && !errors.Is(err, context.Canceled) {
+		slog.Error("the process has stopped", "err", err)
+		os.Exit(1)
+	}
+}

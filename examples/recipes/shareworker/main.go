@@ -1,0 +1,105 @@
+// Command shareworker bills each order of a share group exactly once.
+package main
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"log/slog"
+	"os"
+	"os/signal"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// A billFunc returns an order's bill or its dead letter. After an error, it gets the order again.
+type billFunc func(context.Context, *shareconsumer.Record) (*kgo.Record, error)
+
+func billOrder(_ context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
+	if len(order.Value) == 0 { // a retry cannot help
+		return &kgo.Record{Topic: "bad-orders", Key: order.Key, Value: order.Value}, nil
+	}
+	return &kgo.Record{Topic: "bills", Key: order.Key, Value: order.Value}, nil
+}
+
+func run(ctx context.Context, nc *netclient.Client, name string, bill billFunc) error {
+	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
+		return err
+	}
+	settings := map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
+	if err := shareconsumer.SetGroupConfig(ctx, nc, "shared-billing", settings); err != nil {
+		return err
+	}
+	orders, err := shareconsumer.New(nc, "shared-billing", shareconsumer.Topics("orders"),
+		shareconsumer.ClaimLog("ktxn-claims"), shareconsumer.AutoRenew())
+	if err != nil {
+		return err
+	}
+	defer orders.Close(ctx) // releases the unfinished orders
+	pool, err := txnsession.NewPool(nc, name, 1)
+	if err != nil {
+		return err
+	}
+	defer pool.Close(ctx)
+	if err := pool.Initialize(ctx); err != nil { // aborts what a killed predecessor left open
+		return err
+	}
+
+	for ctx.Err() == nil && pool.Err() == nil && orders.Err() == nil {
+		batch, pollErr := orders.Poll(ctx, 100) // the batch may have records despite an error
+		err := errors.Join(pollErr, billBatch(ctx, pool, orders, batch.Records, bill))
+		hasFailed := err != nil || len(batch.Errs) > 0
+		if hasFailed && ctx.Err() == nil {
+			slog.Warn("retrying", "err", err, "partitions", batch.Errs)
+			batch.Rewind() // skips the orders that are, or may be, committed
+			time.Sleep(time.Second)
+		}
+	}
+	return errors.Join(pool.Err(), orders.Err())
+}
+
+func billBatch(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer.Consumer, batch []*shareconsumer.Record, bill billFunc) error {
+	var bills []*kgo.Record
+	for _, order := range batch { // before the transaction, so that its timeout does not limit the work
+		b, err := bill(ctx, order)
+		if err != nil {
+			return err
+		}
+		bills = append(bills, b)
+	}
+	return pool.Do(ctx, func(ctx context.Context, session *txnsession.Session) error {
+		out, err := producer.For(session, kgo.RecordDeliveryTimeout(10*time.Second)) // fails before the locks expire
+		if err != nil {
+			return err
+		}
+		for _, b := range bills {
+			out.Produce(ctx, b, nil) // Do reports a failure
+		}
+		return orders.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch...)...)
+	})
+}
+
+func main() {
+	brokers := flag.String("brokers", "localhost:9092", "the seed brokers, separated by commas")
+	name := flag.String("name", "biller", "this worker's own name, which it keeps across restarts")
+	flag.Parse()
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	nc, err := netclient.New(kgo.SeedBrokers(strings.Split(*brokers, ",")...))
+	if err == nil {
+		err = run(ctx, nc, *name, billOrder)
+		nc.Close()
+	}
+	stop()
+	if err != nil && !errors.Is(err, context.Canceled) {
+		slog.Error("the worker has stopped", "err", err)
+		os.Exit(1)
+	}
+}

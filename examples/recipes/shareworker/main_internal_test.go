@@ -1,0 +1,53 @@
+package main
+
+import (
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
+	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+func newRecipe(*testing.T) recipetest.Recipe {
+	return recipetest.Recipe{Work: func(ctx context.Context, p *recipetest.Process) error {
+		return run(ctx, p.Client, p.Name, func(ctx context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
+			if err := p.Serve(); err != nil {
+				return nil, err
+			}
+			return billOrder(ctx, order)
+		})
+	}}
+}
+
+func TestMain(m *testing.M) { recipetest.Main(m) }
+
+func TestEachOrderIsBilledOnceIf(t *testing.T) {
+	recipetest.CheckGuarantees(t, newRecipe)
+	recipetest.CheckHandler(t, newRecipe)
+}
+
+func TestWorkerExitsIfItsClaimLogIsDeleted(t *testing.T) {
+	recipetest.Play(t, newRecipe, func(s *recipetest.Scene) {
+		w := s.StartBusy()
+		_, err := kadm.NewClient(s.Client()).DeleteTopic(s.T.Context(), "ktxn-claims")
+		require.NoError(s.T, err)
+		s.Order(1)
+		bubble.Pass(recipetest.Moment)
+		require.True(s.T, w.HasExited())
+		require.ErrorIs(s.T, w.Stop(), shareconsumer.ErrClaimLogLost)
+	})
+}
+
+func TestMainBillsUntilItIsInterrupted(t *testing.T) {
+	e := recipetest.New(t, txntest.SeedTopics(1, "orders", "bills", "bad-orders"))
+	e.Write("orders", "ann", "tea")
+	recipetest.RunMain(t, main, func() { e.Await("bills", 1) }, "-brokers", strings.Join(e.ListenAddrs(), ","), "-name", "biller-a")
+	require.Equal(t, []string{"tea"}, e.Values("bills"))
+}
