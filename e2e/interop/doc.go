@@ -1,5 +1,6 @@
 // Package interop tests txnloop beside Java's client and librdkafka on a real Kafka. Each of them shares a
-// consumer group with a loop, and both read the output, while the members are killed.
+// consumer group with a loop, and both read the output, while the members are killed. Another test shows that
+// segmentio/kafka-go returns aborted records.
 //
 // The tests need a JDK, a C compiler and a large download, so only the nightly run builds them:
 //
@@ -25,4 +26,6 @@
 // A program exits when its stdin is closed, so that it does not outlive the test.
 //
 // Java's program also has "parse TEXT", which prints the PreparedTxnState with that text.
+//
+// The program in _kafkago only reads. It takes BROKERS TOPIC GROUP, and prints each value as a quoted string.
 package interop
