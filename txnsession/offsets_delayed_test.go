@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -16,7 +17,6 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
-	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -214,10 +214,16 @@ func TestPartitionVerificationKeepsDelayedOffsetsFromRewindingAGroup(t *testing.
 		require.Equal(t, 1, delayed.Hits())
 		commit(k.ready("next-owner"), 0, 20)
 
+		requireStableAt20 := func() {
+			synctest.Wait() // for the markers
+			offsets, err := kadm.NewClient(k.kgo()).FetchOffsets(kadm.RequireStable(k.Ctx()), "g")
+			require.NoError(t, err)
+			require.NoError(t, offsets.Error(), "no offsets are pending")
+			require.EqualValues(t, 20, offsets[k.Topic][0].At)
+		}
 		require.NoError(t, delayed.Deliver(k.Ctx()))
+		requireStableAt20()
 		commit(s, 1, 1) // its marker would commit the delayed copy too
-		offset, err := readback.GroupOffset(k.Ctx(), k.kgo(), "g", k.Topic)
-		require.NoError(t, err)
-		require.EqualValues(t, 20, offset)
+		requireStableAt20()
 	})
 }
