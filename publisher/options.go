@@ -26,6 +26,11 @@ func (o opt) apply(c *config) { o(c) }
 // Lower n if your ACLs allow only a few IDs. With fewer IDs, fewer stalled partitions make all
 // calls wait. With up to three IDs, one partition can, and with five IDs, two can.
 //
+// Keep at least five IDs if brokers may reject records, because the publisher then repeats the
+// calls that shared the failed transaction. In a simulation with 200 calls a second, a round trip
+// of 30 ms, a deadline of 1 s and 1% rejected calls, about 40% of the healthy calls timed out
+// with one ID, 10% with two, and almost none with five.
+//
 // Raise n if calls time out in the queue, because large calls or distant brokers keep all running
 // transactions busy, which [Stats.WaitingInQueue] shows. For example, 80 calls of 300 KB a second
 // at a round trip of 30 ms time out with the default, and succeed with Sessions(128). Small calls

@@ -119,6 +119,41 @@ func TestOneSessionSortsOutManyRejectedCalls(t *testing.T) {
 	})
 }
 
+// The doc comment of Sessions quotes the results of this workload, and advises five or more if brokers reject calls.
+// The limits are wide, because the order of goroutines decides which calls share a transaction.
+func TestFiveSessionsKeepRejectedCallsFromFailingHealthyOnes(t *testing.T) {
+	const calls, healthy = 2000, 1980
+	for sessions, want := range map[int]struct{ least, most float64 }{1: {5, 80}, 2: {0, 30}, 5: {0, 1}} {
+		t.Run(fmt.Sprint(sessions), func(t *testing.T) {
+			inBubble(t, func(k *kit) {
+				pub := k.publisherWith(publisher.Sessions(sessions))
+				bad := rejectedRecord(k.Kit)
+				k.cacheMetadata(bad.Topic)
+				k.delay(faultnet.Any, 30*time.Millisecond)
+				var callers sync.WaitGroup
+				var timedOut atomic.Int32
+				for i := range int32(calls) {
+					ctx := k.Within(time.Second)
+					callers.Go(func() {
+						if i%100 == 50 {
+							assert.Error(k, pub.Publish(ctx, &kgo.Record{Topic: bad.Topic, Value: bad.Value}))
+						} else if err := pub.Publish(ctx, record(i%partitions, "")); err != nil {
+							assert.ErrorIs(k, err, context.DeadlineExceeded)
+							timedOut.Add(1)
+						}
+					})
+					time.Sleep(time.Second / 200) // the bubble's clock
+				}
+				callers.Wait()
+				percent := 100 * float64(timedOut.Load()) / healthy
+				k.Logf("%.1f%% of the healthy calls have timed out", percent)
+				require.GreaterOrEqual(k, percent, want.least)
+				require.LessOrEqual(k, percent, want.most)
+			})
+		})
+	}
+}
+
 // The doc comment of Sessions advises more of them if calls time out in the queue. Two calls of 300 KB do not fit into
 // one group, so each needs a transaction of its own.
 func TestMoreSessionsKeepLargeCallsFromTimingOutInTheQueue(t *testing.T) {
