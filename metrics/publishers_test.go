@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -49,6 +50,22 @@ func TestPublishersCallsAreCountedByResult(t *testing.T) {
 
 		_ = pub.Close(k.Context()) // the last commit is unresolved
 		require.Empty(k, k.keysWith("publisher"))
+	})
+}
+
+// docs/runbooks.md describes this case under KtxnPublishFailing. examples/billing/monitored runs its rule on such series.
+func TestCallsThatATopicsSettingRejectsCountAsRejectedAndAborted(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		_, err := kadm.NewClient(k.other.KgoClient()).CreateTopic(k.Context(), 1, 1, map[string]*string{"cleanup.policy": new("compact")}, "compacted")
+		require.NoError(k, err)
+		pub := k.publisher()
+		for range 3 {
+			err := k.publishWithin(time.Second, pub, &kgo.Record{Topic: "compacted"})
+			require.ErrorIs(k, err, publisher.ErrRejected)
+			require.ErrorContains(k, err, `topic "compacted"`)
+		}
+		bubble.Pass(time.Second) // the pool aborts in the background
+		k.requireValues(values{"publisher.calls p rejected": 3, "publisher.calls p not_committed": 0, "transactions aborted": 3})
 	})
 }
 

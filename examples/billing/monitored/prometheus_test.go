@@ -55,6 +55,24 @@ func TestPromtoolAcceptsTheRules(t *testing.T) {
 	}
 }
 
+// docs/runbooks.md advises this rule under KtxnPublishFailing.
+func TestRunbooksRuleFiresWhenMostCallsAreRejected(t *testing.T) {
+	promtool := lookUp(t, "promtool")
+	rule := regexp.MustCompile("(?s)```yaml\n(groups:.*?alert: PublishRejected.*?)```").FindStringSubmatch(read(t, "../../../docs/runbooks.md"))
+	require.NotNil(t, rule, "the runbook has the rule")
+	dir := t.TempDir()
+	for name, text := range map[string]string{
+		"own.yml":    rule[1],
+		"alerts.yml": read(t, rulesDir+"/alerts.yml"),
+		"test.yml":   read(t, "testdata/rejected_test.yml"),
+	} {
+		require.NoError(t, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600))
+	}
+	out, err := exec.CommandContext(t.Context(), promtool, "test", "rules", filepath.Join(dir, "test.yml")).CombinedOutput()
+	require.NoError(t, err, "%s", out)
+	require.Contains(t, string(out), "SUCCESS")
+}
+
 func TestEveryAlertHasATestAndARunbook(t *testing.T) {
 	rules, tests, runbooks := read(t, rulesDir+"/alerts.yml"), read(t, rulesDir+"/alerts_test.yml"), read(t, "../../../docs/runbooks.md")
 	alerts := alertName.FindAllStringSubmatch(rules, -1)
