@@ -35,6 +35,60 @@ func TestTransactionTakesARecordOnce(t *testing.T) {
 	})
 }
 
+// The doc comment of AcknowledgeTransactionally says when an expired lock is an error.
+func TestExpiredLockIsAnErrorOnlyOnceTheConsumerHasDroppedTheRecord(t *testing.T) {
+	t.Parallel()
+	const lock = 30 * time.Second
+	for name, c := range map[string]struct {
+		idle         time.Duration
+		isTakenAway  bool // another member gets and finishes the record
+		fetchesAgain bool
+		want         error
+	}{
+		"no further fetch":               {idle: 3 * lock},
+		"redelivered to the same member": {idle: lock + 10*time.Second, fetchesAgain: true, want: shareconsumer.ErrNotHeld},
+		"redelivered to another member":  {idle: lock + 10*time.Second, isTakenAway: true, fetchesAgain: true},
+		"a fetch after two lock periods": {idle: 3 * lock, isTakenAway: true, fetchesAgain: true, want: shareconsumer.ErrNotHeld},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				ctx := e.Within(time.Hour)
+				e.SetUpShareGroup("shipping")
+				newMember := func() *shareconsumer.Consumer {
+					consumer, err := shareconsumer.New(e.Client, "shipping", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
+					require.NoError(t, err)
+					t.Cleanup(func() { _ = consumer.Close(ctx) }) // may report a lost lock
+					return consumer
+				}
+				poll := func(consumer *shareconsumer.Consumer, value string) *shareconsumer.Record {
+					batch, err := consumer.Poll(ctx, 1)
+					require.NoError(t, err)
+					require.Equal(t, map[string]int{value: 1}, values(batch.Records))
+					return batch.Records[0]
+				}
+				consumer, session := newMember(), e.Initialized("shipper")
+				e.Write("tea")
+				tea := poll(consumer, "tea")
+				require.WithinDuration(t, time.Now().Add(lock), tea.AcquisitionDeadline(), 5*time.Second)
+				bubble.Pass(c.idle)
+				next := "tea"
+				if c.isTakenAway {
+					other := newMember()
+					poll(other, "tea").Ack(kgo.AckAccept)
+					require.NoError(t, other.Close(ctx))
+					next = "cake"
+					e.Write(next)
+				}
+				if c.fetchesAgain {
+					poll(consumer, next)
+				}
+				require.NoError(t, session.Begin(ctx))
+				require.ErrorIs(t, consumer.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(tea)...), c.want)
+			})
+		})
+	}
+}
+
 // docs/reference/errors.md advises aborting after ErrDuplicate, and polling again.
 func TestPollAfterADuplicateReturnsTheRemainingRecords(t *testing.T) {
 	t.Parallel()

@@ -240,8 +240,13 @@ func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
 //
 // If the transaction aborts, the next Poll returns the records again, or
 // [ReleaseOnAbort] releases them. Until it ends, no other acknowledgement applies
-// to them. An expired or lost lock is not an error. Instead, Commit or Prepare
-// fails with [ErrDuplicate] if another member has committed one of the records.
+// to them.
+//
+// An expired or lost lock alone is not an error. Instead, Commit or Prepare fails
+// with [ErrDuplicate] if another member has committed one of the records. But if
+// a record has been redelivered to this consumer, the new delivery replaces the old
+// one, and the call can fail with [ErrNotHeld]. The same can happen to a record
+// that you have held for over twice its lock duration without a renewal.
 //
 // If the session has failed permanently, for example because it was fenced,
 // closing the session returns the records to the consumer. You can also end the
