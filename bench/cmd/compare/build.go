@@ -99,15 +99,21 @@ func (c *comparison) buildEarlier(ctx context.Context, rows []row) error {
 			"-buildvcs=false", "-trimpath", "-tags="+tags, "-o", binary, "./workers/ktxn").CombinedOutput()
 	}
 	_, err := build("nogaps")
+	if c.lacksHandOff = err != nil; c.lacksHandOff {
+		_, err = build("nogaps,nohandoff")
+	}
+	if c.lacksHandOff && slices.ContainsFunc(rows, row.needsHandOff) {
+		c.leftOut = append(c.leftOut, c.cfg.against+" in the row for handing off, which does not build against it")
+	}
 	c.lacksPublisher = err != nil
 	if c.lacksPublisher {
-		_, err = build("nogaps,nopublisher")
+		_, err = build("nogaps,nohandoff,nopublisher")
 	}
 	if c.lacksPublisher && slices.ContainsFunc(rows, row.needsPublisher) {
 		c.leftOut = append(c.leftOut, c.cfg.against+" in the rows for the publisher, which do not build against it")
 	}
 	if c.lacksState = err != nil; c.lacksState {
-		_, err = build("nogaps,nopublisher,nostate")
+		_, err = build("nogaps,nohandoff,nopublisher,nostate")
 	}
 	if c.lacksState && slices.ContainsFunc(rows, row.needsState) {
 		c.leftOut = append(c.leftOut, c.cfg.against+" in the rows for state, which do not build against it")

@@ -27,6 +27,7 @@ type comparison struct {
 	isBasic        bool                 // the worker of -against has the build tag basic
 	lacksState     bool                 // it has the tag basic or nostate
 	lacksPublisher bool                 // it has the tag basic or nopublisher
+	lacksHandOff   bool                 // it has the tag basic or nohandoff
 	jvm            *process             // serves all rows, to stay warm
 
 	results []result.Row
@@ -92,6 +93,9 @@ func (c *comparison) withSides(rows []row) (kept []row) {
 }
 
 func (c *comparison) earlierCanRun(r row) bool {
+	if r.needsHandOff() {
+		return !c.lacksHandOff
+	}
 	if r.needsPublisher() {
 		return !c.lacksPublisher
 	}

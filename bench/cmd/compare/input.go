@@ -42,20 +42,21 @@ func (b backlog) load(ctx context.Context, job worker.Job, topic string) error {
 	return loaded.Err()
 }
 
-// loadBatches writes the input of a Share row. A broker hands out whole batches, so each batch has the
-// records of one transaction.
+// loadBatches writes the input of a Share or Bill row. A broker hands out whole batches, so each batch has the
+// records of one transaction. The batches take the partitions in turn.
 func loadBatches(ctx context.Context, job worker.Job, batches int) error {
 	cl, err := kgo.NewClient(kgo.SeedBrokers(job.Brokers...), kgo.DefaultProduceTopic(job.Input),
-		kgo.ManualFlushing(), kgo.ProducerBatchCompression(kgo.NoCompression()))
+		kgo.ManualFlushing(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
 	values := slices.Collect(slices.Chunk(setup.Payload(), job.Size))
-	for batch := range batches {
+	for first := 0; first < batches; first += job.Partitions {
 		var loaded kgo.FirstErrPromise
-		for i := range job.Records {
-			cl.Produce(ctx, kgo.SliceRecord(values[(batch*job.Records+i)%len(values)]), loaded.Promise())
+		for i := range min(job.Partitions, batches-first) * job.Records {
+			value := values[(first*job.Records+i)%len(values)]
+			cl.Produce(ctx, &kgo.Record{Value: value, Partition: int32(i / job.Records)}, loaded.Promise())
 		}
 		if err := cl.Flush(ctx); err != nil {
 			return err

@@ -54,6 +54,18 @@ func claims(members, transactions int) row {
 	return r
 }
 
+// handOff has the sessions, the batches and the committer of examples/recipes/sharehandoff.
+func handOff() row {
+	job := worker.Job{
+		Kind: worker.Bill, IDs: 16, Records: 500, CommitterEvery: time.Second,
+		Backlog: 600_000, Keep: true, Rekey: true, RampUp: 300 * time.Millisecond,
+		Duration: 3500 * time.Millisecond, // midway between two runs of the committer, so that jitter does not change their number
+	}
+	return newRow("handoff", "share worker that hands off, 16 sessions", job, directCommit)
+}
+
+func (r row) needsHandOff() bool { return r.job.Kind == worker.Bill }
+
 // lessGC compares the CPU time of a backlog at two settings of the garbage collector.
 func lessGC() row {
 	r := loop(10_000)

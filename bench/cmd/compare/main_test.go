@@ -60,6 +60,8 @@ func TestRowsKeepOnlyTheSidesThatRun(t *testing.T) {
 	require.NotContains(t, sides(comparison{lacksState: true}, tableLatency()), "abc")
 	require.Contains(t, sides(comparison{}, groupCommit(1)), "abc")
 	require.NotContains(t, sides(comparison{lacksPublisher: true}, groupCommit(1)), "abc")
+	require.Contains(t, sides(comparison{}, handOff()), "abc")
+	require.Equal(t, []string{"ktxn", directCommit.name}, sides(comparison{lacksHandOff: true}, handOff()))
 	require.Equal(t, []string{"ktxn", "abc"}, sides(comparison{lacksState: true}, keys(kgoClients)))
 }
 

@@ -34,6 +34,7 @@ type side struct {
 	raw         bool
 	pastGaps    bool
 	noClaims    bool
+	noCommitter bool
 	stateless   bool
 	commits     worker.CommitMode
 	commitEvery time.Duration
@@ -51,6 +52,7 @@ var (
 	streams      = side{name: "Kafka Streams", program: javaWorker, warmUpRecords: 2_000_000}
 	parallel     = side{name: "Parallel Consumer", program: parallelWorker, warmUpRecords: 50_000}
 	noClaims     = side{name: "ktxn without claims", program: ktxnWorker, noClaims: true}
+	directCommit = side{name: "ktxn, committing by itself", program: ktxnWorker, ids: 1, noCommitter: true}
 	pastGaps     = side{name: "ktxn, CommitPastGaps", program: ktxnWorker, pastGaps: true}
 	raw          = side{name: "raw EndTxn", program: kgoWorker, inFlight: 1}
 	rawPipelined = side{name: "raw EndTxn, pipelined", program: kgoWorker, inFlight: 32}
@@ -78,7 +80,7 @@ func allRows() []row {
 			loopDefaults().headline(),
 			latency().headline(),
 			keys(kgoClients, parallel).headline(),
-			claims(1, 20),
+			claims(1, 20), handOff(),
 			counts("count", "a count per key, "+count(countedKeys, "key"), streams, goka),
 			slowCounts(),
 			counts("cost", "a count per key, beside one output per input", stateless),

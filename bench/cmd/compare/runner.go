@@ -212,6 +212,9 @@ func (r *runner) jobOf(t *trial, side int) worker.Job {
 	if s.untuned {
 		job.BatchWait, job.FetchWait = 0, 0
 	}
+	if s.noCommitter {
+		job.CommitterEvery = 0
+	}
 	if changelog := t.changelogs[side]; changelog != nil {
 		job.Changelog = changelog.Name
 		job.Group = strings.TrimSuffix(changelog.Name, s.program.changelogSuffix())

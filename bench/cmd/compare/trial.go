@@ -79,7 +79,10 @@ func (r *runner) setUp(ctx context.Context, t *trial, rounds int) (err error) {
 			return t.createShareGroups(limited)
 		}
 	case worker.Share:
-		return t.setUpShare(limited, rounds)
+		// There is a turn to warm up, and each member has a first transaction and may fetch ahead.
+		return t.setUpShare(limited, (rounds+1)*t.job.Transactions+3*t.job.IDs)
+	case worker.Bill:
+		return t.setUpShare(limited, t.job.Backlog/t.job.Records)
 	}
 	return nil
 }
@@ -109,7 +112,7 @@ func (r *runner) useBacklog(ctx context.Context, t *trial) error {
 	return nil
 }
 
-func (t *trial) setUpShare(ctx context.Context, rounds int) error {
+func (t *trial) setUpShare(ctx context.Context, batches int) error {
 	nc, err := netclient.New(kgo.SeedBrokers(t.job.Brokers...))
 	if err != nil {
 		return err
@@ -123,8 +126,7 @@ func (t *trial) setUpShare(ctx context.Context, rounds int) error {
 		return err
 	}
 	t.job.Input = input.Name
-	// There is a turn to warm up, and each member has a first transaction and may fetch ahead.
-	return loadBatches(ctx, t.job, (rounds+1)*t.job.Transactions+3*t.job.IDs)
+	return loadBatches(ctx, t.job, batches)
 }
 
 func (t *trial) createClaimLogs(ctx context.Context, nc *netclient.Client) error {

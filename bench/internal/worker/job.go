@@ -39,6 +39,8 @@ const (
 	// Share commits Transactions transactions that copy Input to Topic, in a share group of IDs
 	// members. Its unit is a record.
 	Share Kind = "share"
+	// Bill is like Copy, but in a share group with a claim log, and on a pool of IDs sessions.
+	Bill Kind = "bill"
 	// Count is like Copy, but counts the records of each key, with Topic as the changelog.
 	Count Kind = "count"
 	// Fill counts all of Input, and measures nothing.
@@ -127,6 +129,9 @@ type Job struct {
 
 	Transactions int    `json:"transactions"`
 	ClaimLog     string `json:"claim_log"` // if empty, a share group acknowledges after the commit
+
+	// CommitterEvery is the period of the committer to which Bill hands its transactions. If it is 0, Bill commits them.
+	CommitterEvery time.Duration `json:"committer_every"`
 }
 
 // CountsWhileFollowing reports whether the job is a Follow that a [Counter] runs.

@@ -13,7 +13,7 @@ import (
 // loopTimeout fails a job whose loop does not commit.
 const loopTimeout = 30 * time.Second
 
-// loop is a running Copier or Counter.
+// loop is a running Copier, Counter or Biller.
 type loop struct {
 	meter    Meter
 	reported int // records that are in earlier samples
@@ -115,12 +115,19 @@ func (w *worker) newLoop(job Job) (run func(context.Context, *Meter) error, _ er
 		}
 		return func(ctx context.Context, m *Meter) error { return counter.Count(ctx, job, m) }, nil
 	}
+	w.groups++
+	group := fmt.Sprintf("%s-%d", job.Prefix, w.groups)
+	if job.Kind == Bill {
+		biller, ok := w.client.(Biller)
+		if !ok {
+			return nil, errors.New("this client cannot bill in a share group")
+		}
+		return func(ctx context.Context, m *Meter) error { return biller.Bill(ctx, group, m) }, nil
+	}
 	copier, ok := w.client.(Copier)
 	if !ok {
 		return nil, errors.New("this client cannot copy a topic")
 	}
-	w.groups++
-	group := fmt.Sprintf("%s-%d", job.Prefix, w.groups)
 	return func(ctx context.Context, m *Meter) error { return copier.Copy(ctx, group, m) }, nil
 }
 

@@ -40,6 +40,12 @@ type Sharer interface {
 	Member(ctx context.Context, group, id string) (func(context.Context) (int, error), error)
 }
 
+// Biller is a Client that can hand the transactions of a share group to a committer.
+type Biller interface {
+	// Bill is like [Copier.Copy] in a new share group. It reports each run of the committer to m as one commit.
+	Bill(ctx context.Context, group string, m *Meter) error
+}
+
 // Main is the main function of a worker. It calls connect once, with the first job.
 func Main(connect func(Job) (Client, error)) {
 	if err := Serve(context.Background(), os.Stdin, os.Stdout, connect); err != nil {
@@ -110,7 +116,7 @@ func (w *worker) do(ctx context.Context, job Job) (_ Sample, err error) {
 		return w.commit(ctx, job)
 	case Idle:
 		return w.idle(ctx, job)
-	case Copy, Count:
+	case Copy, Count, Bill:
 		return w.copy(ctx, job)
 	case Fill:
 		return w.fill(ctx, job)

@@ -2,8 +2,8 @@
 // session with a producer for each transactional ID.
 //
 // bench/run -against also builds it against earlier commits. The build tag nogaps leaves out
-// CommitPastGaps, nopublisher package publisher, nostate package state and BatchWait, and basic
-// all that the earliest of them lack.
+// CommitPastGaps, nohandoff Pool.Prepare, nopublisher package publisher, nostate package state
+// and BatchWait, and basic all that the earliest of them lack.
 package main
 
 import (
