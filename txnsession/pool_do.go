@@ -71,12 +71,18 @@ func (s *Session) runRequest(ctx context.Context, fn, finish func(context.Contex
 		return err
 	}
 	defer s.abortIfOpen(ctx)
-	defer s.warnIfLeftPrepared()
+	hasSucceeded := false // also if fn panics
+	defer func() {
+		if !hasSucceeded {
+			s.warnIfLeftPrepared()
+		}
+	}()
 	commitsBefore := s.commitCount()
 	err := fn(ctx, s)
 	if err == nil {
 		err = finish(ctx, s)
 	}
+	hasSucceeded = err == nil
 	invitesRetry := err != nil && (!IsOutcomeUnknown(err) || IsNotCommitted(err))
 	if invitesRetry && s.mayHaveCommitted(commitsBefore) {
 		return s.unsafeToRetry(err)

@@ -28,6 +28,7 @@ func (k *kit) commitElsewhere(prepared txnsession.PreparedTxn) {
 func TestPoolPrepareLeavesTheCommitToAnotherProcess(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
+		log := k.withLog()
 		p := k.pool(1)
 		for _, value := range []string{"a", "b"} { // the second waits until the ID is free
 			prepared, err := p.Prepare(k.Ctx(), k.producing(value))
@@ -40,6 +41,7 @@ func TestPoolPrepareLeavesTheCommitToAnotherProcess(t *testing.T) {
 		require.True(t, empty.Empty)
 		require.NoError(t, p.Do(k.Ctx(), k.producing("c")), "nobody has to end an empty transaction")
 		require.Equal(t, []string{"a", "b", "c"}, k.committed())
+		require.Empty(t, log.Lines("Prepare"))
 	})
 }
 
