@@ -222,8 +222,8 @@ linters:
       # These programs are tested as users have copied them, with a worker's loop in one function.
       - path: examples/recipes/sessions/
         linters: [funlen, gocognit, nilerr, unparam]
-      # A recipe sleeps to back off, and not to wait for something.
-      - path: examples/recipes/[a-z]+/main\.go$
+      # A recipe sleeps to back off, and not to wait for something. So do the README's and the package example's copies.
+      - path: (examples/recipes/[a-z]+/main|examples/readme_test|shareconsumer/example_transaction_test)\.go$
         text: time\.Sleep
         linters: [forbidigo]
       # Tests may be long tables, and are not what is to be fast or secret.

@@ -2,7 +2,9 @@ package examples_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"strings"
 	"testing"
@@ -25,56 +27,61 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(kafkatest.Main(m)) }
 
-// shipBatch is the README's transaction with a producer and a share consumer.
-func shipBatch(ctx context.Context, brokers []string) error {
-	nc, err := netclient.New(kgo.SeedBrokers(brokers...)) // connections for any number of sessions
-	if err != nil {
-		return err
-	}
-	defer nc.Close()
-	orders, err := shareconsumer.New(nc, "shipping", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"))
+// shipOrders is the README's share worker.
+func shipOrders(ctx context.Context, nc *netclient.Client) error {
+	orders, err := shareconsumer.New(nc, "shipping", shareconsumer.Topics("orders"),
+		shareconsumer.ClaimLog("ktxn-claims"), shareconsumer.AutoRenew())
 	if err != nil {
 		return err
 	}
 	defer orders.Close(ctx)
-	session, err := txnsession.New(nc, "shipper-0")
+	pool, err := txnsession.NewPool(nc, "shipper", 1) // lends a session, and replaces it if it fails
 	if err != nil {
 		return err
 	}
-	defer session.Close(ctx) // aborts an open transaction
-	shipments, err := producer.New(session, kgo.DefaultProduceTopic("shipments"))
-	if err != nil {
-		return err
-	}
-	err = session.Initialize(ctx) // fences the previous owner of shipper-0
-	if err != nil {
+	defer pool.Close(ctx)
+	if err := pool.Initialize(ctx); err != nil { // fences the previous shipper
 		return err
 	}
 
-	batch, err := orders.Poll(ctx, 100)
-	if err != nil {
-		return err
+	for ctx.Err() == nil && pool.Err() == nil && orders.Err() == nil {
+		batch, pollErr := orders.Poll(ctx, 100)
+		err := pool.Do(ctx, func(ctx context.Context, session *txnsession.Session) error { // one transaction
+			shipments, err := producer.For(session, kgo.RecordDeliveryTimeout(10*time.Second))
+			if err != nil {
+				return err
+			}
+			for _, order := range batch.Records {
+				shipments.Produce(ctx, &kgo.Record{Topic: "shipments", Key: order.Key, Value: order.Value}, nil)
+			}
+			return orders.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch.Records...)...)
+		})
+		hasFailed := err != nil || pollErr != nil || len(batch.Errs) > 0
+		if hasFailed && ctx.Err() == nil {
+			slog.Warn("retrying", "err", errors.Join(pollErr, err), "partitions", batch.Errs)
+			batch.Rewind() // Poll returns the unfinished orders again
+			time.Sleep(time.Second)
+		}
 	}
-	err = session.Begin(ctx)
-	if err != nil {
-		return err
-	}
-	err = orders.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch.Records...)...)
-	if err != nil {
-		return err
-	}
-	for _, order := range batch.Records {
-		shipments.Produce(ctx, &kgo.Record{Key: order.Key, Value: order.Value}, nil)
-	}
-	return session.Commit(ctx) // nil: the orders are finished, and their shipments are committed
+	return errors.Join(pool.Err(), orders.Err()) // nil after a shutdown
 }
 
 // preparePayment is the README's writer.
-func preparePayment(ctx context.Context, session *txnsession.Session, save func(string) error) error {
+func preparePayment(ctx context.Context, nc *netclient.Client, save func(string) error) error {
+	session, err := txnsession.New(nc, "payer-0")
+	if err != nil {
+		return err
+	}
+	defer session.Close(ctx) // aborts the transaction unless it is prepared
 	payments, err := producer.New(session, kgo.DefaultProduceTopic("payments"))
 	if err != nil {
 		return err
 	}
+	err = session.Initialize(ctx) // fences the previous owner of payer-0
+	if err != nil {
+		return err
+	}
+
 	err = session.Begin(ctx)
 	if err != nil {
 		return err
@@ -165,7 +172,7 @@ func followReadme(t *testing.T, brokers string) {
 	require.NoError(t, shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil))
 	settings := map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
 	require.NoError(t, shareconsumer.SetGroupConfig(ctx, nc, "shipping", settings))
-	require.NoError(t, shipBatch(ctx, strings.Split(cluster.Brokers(), ",")))
+	shipUntilTheFirstShipment(ctx, t, cluster, nc)
 	requireCommitted("shipments", "one cake")
 
 	require.NoError(t, commitSaved(ctx, nc, prepareAndDie(ctx, t, cluster)))
@@ -186,26 +193,36 @@ func followReadme(t *testing.T, brokers string) {
 	requireCommitted("payments", "12 euros", "3 euros")
 }
 
-// prepareAndDie runs the README's writer, cuts its connections, and returns what it has saved.
+// shipUntilTheFirstShipment runs the README's share worker, and shuts it down.
+func shipUntilTheFirstShipment(ctx context.Context, t *testing.T, cluster *examplekit.Cluster, nc *netclient.Client) {
+	reader, err := kgo.NewClient(append(cluster.Opts(), kgo.ConsumeTopics("shipments"), kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)
+	require.NoError(t, err)
+	defer reader.Close()
+	running, stop := context.WithCancel(ctx)
+	defer stop()
+	go func() {
+		defer stop()
+		reader.PollFetches(running)
+	}()
+	require.NoError(t, shipOrders(running, nc))
+}
+
+// prepareAndDie runs the README's writer, cuts its connections once it has saved, and returns what it has saved.
 func prepareAndDie(ctx context.Context, t *testing.T, cluster *examplekit.Cluster) (saved []byte) {
 	var plug examplekit.Plug
 	nc, err := netclient.New(append(cluster.Opts(), plug.Dialer())...)
 	require.NoError(t, err)
 	defer nc.Close()
-	session, err := txnsession.New(nc, "payer-0")
-	require.NoError(t, err)
-	defer session.Close(ctx)
-	require.NoError(t, session.Initialize(ctx))
-	require.NoError(t, preparePayment(ctx, session, func(text string) error {
+	require.NoError(t, preparePayment(ctx, nc, func(text string) error {
 		saved = []byte(text)
+		plug.Pull()
 		return nil
 	}))
-	plug.Pull()
 	return saved
 }
 
-// TestReadmeHasThisProgram compares the README's code with the program here, which also
-// checks the errors.
+// TestReadmeHasThisProgram compares the README's code with the program here. The first snippet has its error checks,
+// and the others omit them.
 func TestReadmeHasThisProgram(t *testing.T) {
 	text, err := os.ReadFile("../README.md")
 	require.NoError(t, err)
@@ -213,8 +230,13 @@ func TestReadmeHasThisProgram(t *testing.T) {
 	require.NotEmpty(t, blocks, "the README has no Go code")
 	here, err := os.ReadFile("readme_test.go")
 	require.NoError(t, err)
-	for _, block := range blocks {
+	withoutChecks := strings.ReplaceAll(string(here), "\tif err != nil {\n\t\treturn err\n\t}\n", "")
+	for i, block := range blocks {
 		code, _, _ := strings.Cut(block, "```")
-		require.Contains(t, strings.ReplaceAll(string(here), "\tif err != nil {\n\t\treturn err\n\t}\n", ""), code)
+		if i == 0 {
+			require.Contains(t, string(here), code)
+		} else {
+			require.Contains(t, withoutChecks, code)
+		}
 	}
 }

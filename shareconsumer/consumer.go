@@ -33,6 +33,7 @@ import (
 //	request.go, response.go, decode.go  one ShareFetch or ShareAcknowledge
 //	batches.go, reread.go               decoding record batches; decoding them again for a fresh copy
 //	record.go, buffer.go, poll.go       a record's stages, and its way to Poll
+//	rewind.go                           returning a batch's unfinished records to the buffer
 //	waitreason.go, topicerrors.go       why a Poll has nothing to return, or nothing of one topic
 //	ack.go, ackresponse.go, renew.go    marks, their results, and renewals
 //	hooks.go                            calls to the application
@@ -47,6 +48,7 @@ import (
 //	precommit.go                        the pre-commit check without a claim log (KIP-1289)
 //	claims.go, claimcheck.go            writing and validating claims; the checks before Poll
 //	siblings.go                         the check that the members in a process use the same claim log
+//	stopped.go                          Consumer.Err, and the claim log's faults that it reports
 //	indoubt.go, lastdelivery.go         records that may be committed, or will not be redelivered
 //	dropped.go, gapreader.go            finding the records that the group has dropped
 //
@@ -129,12 +131,12 @@ func (c *Consumer) ResumeFetchTopics(topics ...string) {
 //
 // Poll can return both a Batch and an error. After a group or broker error (a
 // missing ACL, a broker that is too old, a consumer group with the same name),
-// the consumer keeps retrying and you can call Poll again. If ctx is done
-// before anything arrives, the error wraps the context's error and any known
-// reason for the wait: no coordinator, no assigned partitions, or an
-// unresponsive leader. Once the consumer is closed, Poll always returns
-// [ErrClosed]. If a topic does not exist, the consumer logs a warning and waits
-// for it.
+// the consumer keeps retrying and you can call Poll again; [Consumer.Err] says
+// when a person must act instead. If ctx is done before anything arrives, the
+// error wraps the context's error and any known reason for the wait: no
+// coordinator, no assigned partitions, or an unresponsive leader. Once the
+// consumer is closed, Poll always returns [ErrClosed]. If a topic does not
+// exist, the consumer logs a warning and waits for it.
 func (c *Consumer) Poll(ctx context.Context, maxRecords int) (Batch, error) {
 	return c.proto.poll(ctx, maxRecords)
 }
@@ -236,7 +238,8 @@ func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
 //
 // Call it after the work, and only for the records that succeeded: a record in
 // the transaction cannot be released, so the commit finishes it even without
-// output. If you abort before this call, release the records yourself.
+// output. After any error, call [Batch.Rewind], which covers the records that
+// have not reached the transaction.
 //
 // If the transaction aborts, the next Poll returns the records again, or
 // [ReleaseOnAbort] releases them. Until it ends, no other acknowledgement applies
@@ -264,10 +267,10 @@ func (c *Consumer) Renew(ctx context.Context, rs ...*Record) error {
 //
 // Records that were not added to the transaction because of an error are still
 // held: Poll does not return them again, and [AutoRenew] renews them until you
-// acknowledge or release them. To release them, call MarkAcks with
-// kgo.AckRelease after Abort. This also releases records that were part of the
-// transaction, which the next Poll would otherwise return. Before Abort,
-// marking those fails with [ErrNotHeld].
+// acknowledge them. Call [Batch.Rewind] to have Poll return them again. If you
+// release them instead, their next delivery counts toward the delivery limit. A
+// release after Abort also applies to records that were part of the transaction;
+// before Abort, marking those fails with [ErrNotHeld].
 //
 // # Without a claim log (KIP-1289)
 //

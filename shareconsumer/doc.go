@@ -45,6 +45,9 @@
 // exceptions. A nil result does not prove that the record was still
 // held: brokers silently accept acknowledgements of records finished long ago.
 //
+// To retry records, call [Batch.Rewind] instead of releasing them. Each release
+// counts toward the group's delivery limit, and Kafka drops a record at that limit.
+//
 // With [ImplicitAcks], each Poll accepts the records of the previous Poll.
 //
 // # Locks
@@ -65,19 +68,19 @@
 // [BumpGeneration]. See the [share groups guide] for the requirements and
 // costs.
 //
-// For each batch, make the calls in this order:
+// Create the consumer with [AutoRenew], and take these steps for each batch:
 //
-//  1. Poll, and do the work. If it fails, hold the record with [AutoRenew], back
-//     off and retry. If the record itself is bad, its output is a dead letter.
-//  2. Call the session's Begin.
-//  3. Call AcknowledgeTransactionally with the records whose work is done. They
-//     cannot be released after that.
-//  4. Produce their output, and call Commit.
+//  1. Poll, and do the work. If a record itself is bad, its output is a dead
+//     letter.
+//  2. In [txnsession.Pool.Do], produce the output, and call
+//     AcknowledgeTransactionally with the records whose work is done. They cannot
+//     be released after that.
+//  3. After any error, call [Batch.Rewind] and back off. Poll then returns the
+//     unfinished records again.
 //
-// If step 2 or 3 fails, abort any open transaction and then release the
-// records. After a later abort, Poll returns them again. The example of
-// [Consumer.AcknowledgeTransactionally] is a complete function, with the
-// group's settings and error handling.
+// Continue while [Consumer.Err] and [txnsession.Pool.Err] are nil. The example of
+// [Consumer.AcknowledgeTransactionally] is a complete worker, with the group's
+// settings and error handling.
 //
 // # Concurrency
 //

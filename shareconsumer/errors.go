@@ -21,7 +21,7 @@ var (
 	// consumer does not hold: its lock is known to be lost, it was already
 	// acknowledged, or it belongs to a transaction. The attempt had no effect:
 	// nothing was sent, or the broker no longer has the share session. If AcknowledgeTransactionally fails
-	// with this error, abort and release the other records.
+	// with this error, abort, and call [Batch.Rewind] for the other records.
 	ErrNotHeld = errors.New("the consumer does not hold the record")
 	// ErrRenewUnsupported is returned by Renew if the broker cannot renew
 	// locks (Kafka before 4.2). Nothing was sent.

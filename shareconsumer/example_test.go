@@ -14,7 +14,7 @@ import (
 
 // This example acknowledges each record individually. A released record is redelivered, to
 // this member or another. Kafka drops it after five deliveries, so do not release records to
-// wait out an outage: hold them with AutoRenew, and retry.
+// wait out an outage: set AutoRenew, and retry them with Batch.Rewind.
 func ExampleConsumer() {
 	cluster, nc, err := paintShop("red", "green", "blue")
 	if err != nil {

@@ -31,6 +31,7 @@ func (k *kit) requireBatch(b shareconsumer.Batch, deliveries int32, want ...stri
 	require.Equal(k, want, got)
 }
 
+// docs/recipes/share-consumer.md advises a rewind after a failure.
 func TestRewindReturnsUnfinishedRecordsFirstAndUsesNoDelivery(t *testing.T) {
 	each(t, func(k *kit) {
 		k.write("a", "b", "c", "d")
@@ -57,6 +58,7 @@ func TestRewindReturnsUnfinishedRecordsFirstAndUsesNoDelivery(t *testing.T) {
 	})
 }
 
+// docs/reference/share-groups.md advises an abort and a rewind after an error of a plain session.
 func TestRewindLeavesATransactionsRecordsToItsOutcome(t *testing.T) {
 	eachClaims(t, func(k *claimKit) {
 		c, s := k.member("id")

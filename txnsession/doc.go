@@ -13,7 +13,8 @@
 //	err = session.Commit(ctx) // nil: both records are committed
 //
 // A [Session] runs one transaction at a time. If many goroutines each need
-// their own transaction, as the handlers of a server do, use a [Pool]. To
+// their own transaction, as the handlers of a server do, use a [Pool]. A pool
+// also suits a long-running worker, because it replaces failed sessions. To
 // consume, process and produce, use [github.com/ktxn/ktxn/txnloop], which
 // manages sessions, offsets, rebalances and retries for you. To publish records
 // from a SQL transaction, use [github.com/ktxn/ktxn/outbox].
@@ -53,10 +54,10 @@
 //
 // # Committing from another process
 //
-// [Session.Prepare] flushes the transaction and returns a [PreparedTxn], which
-// you can store as text. Any process can then end that transaction without a
-// producer: use [ResumePrepared] for one transaction, or a [Committer] for
-// many. See the [two-phase commit guide].
+// [Session.Prepare] and [Pool.Prepare] flush the transaction and return a
+// [PreparedTxn], which you can store as text. Any process can then end that
+// transaction without a producer: use [ResumePrepared] for one transaction, or a
+// [Committer] for many. See the [two-phase commit guide].
 //
 // # Transaction versions
 //

@@ -16,7 +16,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// errAborted and commit are a snippet of docs/errors.md.
+// errAborted and commit are a snippet of docs/reference/errors.md.
 var errAborted = errors.New("transaction aborted")
 
 func commit(ctx context.Context, session *txnsession.Session) error {
@@ -32,7 +32,7 @@ func commit(ctx context.Context, session *txnsession.Session) error {
 	case txnsession.IsOutcomeUnknown(err):
 		return err // do not redo the work yet
 	case txnsession.IsFatal(err):
-		return err // see "After a fatal error"
+		return err // see "Replacing a session"
 	}
 	if err := session.Abort(ctx); err != nil {
 		return err
@@ -92,7 +92,7 @@ func TestCommitStopsWhenFenced(t *testing.T) {
 	})
 }
 
-// docs/errors.md advises against its function commit for a transaction that is prepared and saved.
+// docs/reference/errors.md advises against its function commit for a transaction that is prepared and saved.
 func TestCommitOfTheGuideAbortsAPreparedTransactionIfItsContextIsDone(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		session := openSession(e)

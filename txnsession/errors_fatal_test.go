@@ -15,7 +15,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// mayCreateNewSession is a snippet of docs/errors.md.
+// mayCreateNewSession is a snippet of docs/reference/errors.md.
 func mayCreateNewSession(err error) bool {
 	return txnsession.IsFatal(err) && !txnsession.IsFenced(err) && !errors.Is(err, kerr.ProducerFenced)
 }
@@ -48,7 +48,7 @@ func TestSoleProcessContinuesWithANewSessionAfterAPossibleTakeover(t *testing.T)
 	})
 }
 
-// docs/errors.md advises a new session after a fatal error that is no takeover.
+// docs/reference/errors.md advises a new session after a fatal error that is no takeover.
 func TestNewSessionRedoesTheWorkOfAnExpiredID(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		session := after(openSession, timeOut, expireID)(e)

@@ -14,7 +14,7 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// retryRule is a row of the table under "When to retry a call" in docs/errors.md.
+// retryRule is a row of the table under "When to retry a call" in docs/reference/errors.md.
 type retryRule string
 
 const (
@@ -100,7 +100,7 @@ func TestErrorWithoutAPredicateLastsUntilItsCauseIsFixed(t *testing.T) {
 	})
 }
 
-// docs/errors.md advises redoing the work only if Abort returns nil or IsNotCommitted.
+// docs/reference/errors.md advises redoing the work only if Abort returns nil or IsNotCommitted.
 func TestWorkIsRedoneOnlyIfAbortRulesOutACommit(t *testing.T) {
 	for name, s := range map[string]situation{
 		"abort succeeds":       {arrange: openSession},
@@ -124,7 +124,7 @@ func TestWorkIsRedoneOnlyIfAbortRulesOutACommit(t *testing.T) {
 	}
 }
 
-// docs/errors.md advises letting the session's state choose the next call.
+// docs/reference/errors.md advises letting the session's state choose the next call.
 func TestStateChoosesTheCallAfterAnUnknownOutcome(t *testing.T) {
 	for name, c := range map[string]struct {
 		events   []sessionEvent

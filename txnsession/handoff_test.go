@@ -167,7 +167,41 @@ func TestRecoveryLogsItsWaitForTheWitness(t *testing.T) {
 	})
 }
 
-// prepareRecords is a snippet of docs/two-phase-commit.md.
+// prepareBatch is a snippet of docs/two-phase-commit.md.
+func prepareBatch(ctx context.Context, pool *txnsession.Pool, records []*kgo.Record) (txnsession.PreparedTxn, error) {
+	return pool.Prepare(ctx, func(ctx context.Context, session *txnsession.Session) error {
+		p, err := producer.For(session)
+		if err != nil {
+			return err
+		}
+		for _, r := range records {
+			p.Produce(ctx, r, nil) // Prepare reports a failure
+		}
+		return nil
+	})
+}
+
+// docs/two-phase-commit.md advises a retry after an error of Pool.Prepare.
+func TestBatchThatIsPreparedAgainAfterAnErrorIsCommittedOnce(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		ctx := e.Within(time.Minute)
+		pool, err := txnsession.NewPool(e.Client, "writer", 1, txnsession.TransactionTimeout(10*time.Minute))
+		require.NoError(t, err)
+		require.NoError(t, pool.Initialize(ctx))
+		tooLarge := &kgo.Record{Topic: "orders", Value: make([]byte, 2<<20)}
+		_, err = prepareBatch(ctx, pool, []*kgo.Record{bubble.Order("tea"), tooLarge})
+		require.Error(t, err)
+
+		saved, err := prepareBatch(ctx, pool, []*kgo.Record{bubble.Order("tea")})
+		require.NoError(t, err)
+		require.NoError(t, pool.Close(ctx))
+		e.RequireOrders("")
+		require.NoError(t, resume(ctx, e.Client, saved))
+		e.RequireOrders("tea")
+	})
+}
+
+// prepareRecords is a snippet of docs/reference/prepared-transactions.md.
 func prepareRecords(ctx context.Context, nc *netclient.Client, id string, records []*kgo.Record) (txnsession.PreparedTxn, error) {
 	var none txnsession.PreparedTxn
 	session, err := txnsession.New(nc, id, txnsession.TransactionTimeout(10*time.Minute))

@@ -289,7 +289,7 @@ func verdictOf(e *bubble.Env, session *txnsession.Session) txnsession.Verdict {
 	return outcome.Verdict
 }
 
-// docs/errors.md advises redoing the work if the verdict is Aborted.
+// docs/reference/errors.md advises redoing the work if the verdict is Aborted.
 func TestOutcomeOfAFencedSessionSaysWhetherToRedoTheWork(t *testing.T) {
 	for fault, want := range map[txntest.Action]txnsession.Verdict{txntest.CutAfter: txnsession.Committed, txntest.CutBefore: txnsession.Aborted} {
 		bubble.Run(t, func(t *testing.T, e *bubble.Env) {

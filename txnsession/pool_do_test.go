@@ -178,7 +178,7 @@ func TestPoolServesMoreRequestsThanItHasSessions(t *testing.T) {
 	})
 }
 
-// docs/transactions.md advises against repeating a request after IsOutcomeUnknown.
+// docs/transactions.md and docs/errors.md advise against repeating a request after IsOutcomeUnknown.
 func TestRequestIsNotRepeatedAfterAnUnknownOutcome(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		pool, err := startPool(t.Context(), e.Client, "a")
@@ -197,7 +197,7 @@ func TestRequestIsNotRepeatedAfterAnUnknownOutcome(t *testing.T) {
 	})
 }
 
-// docs/transactions.md advises retrying a request after any error except IsOutcomeUnknown.
+// docs/transactions.md and docs/errors.md advise retrying a request after any error except IsOutcomeUnknown.
 func TestPlaceOrderReportsWhatABrokerOutageDidToIt(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		ctx := e.Within(2 * testoutage.PastTimeouts)

@@ -25,7 +25,7 @@ func Block(t *testing.T, text string) string {
 	_, self, _, ok := runtime.Caller(0)
 	require.True(t, ok)
 	var found []string
-	for _, name := range []string{"databases.md", "reference/outbox.md", "reference/inbox.md", "reference/sql.md", "runbooks.md", "recipes/writer-and-committer.md"} {
+	for _, name := range []string{"databases.md", "reference/outbox.md", "reference/inbox.md", "reference/sql.md", "runbooks.md"} {
 		page, err := os.ReadFile(filepath.Join(filepath.Dir(self), "../../../docs", name))
 		require.NoError(t, err)
 		for _, m := range fence.FindAllStringSubmatch(string(page), -1) {

@@ -1,12 +1,7 @@
 package sessions
 
 import (
-	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
-	"slices"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -14,74 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
-	"github.com/ktxn/ktxn/internal/testkit/outage"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
-
-// The next two functions are the code of docs/recipes/share-dead-letters.md.
-
-func billOrDeadLetter(ctx context.Context, r *shareconsumer.Record) (*kgo.Record, error) {
-	var o order
-	if err := json.Unmarshal(r.Value, &o); err != nil {
-		return deadLetter(r, err), nil
-	}
-	receipt, err := payments.Charge(ctx, o)
-	if errors.Is(err, errDeclined) { // the payment service will never accept this order
-		return deadLetter(r, err), nil
-	} else if err != nil {
-		return nil, err // the order is not at fault, so billOrders retries it
-	}
-	return &kgo.Record{Topic: "bills", Key: r.Key, Value: receipt}, nil
-}
-
-func deadLetter(r *shareconsumer.Record, cause error) *kgo.Record {
-	origin := []kgo.RecordHeader{ // as in a loop's dead letters
-		{Key: "__connect.errors.topic", Value: []byte(r.Topic)},
-		{Key: "__connect.errors.partition", Value: fmt.Append(nil, r.Partition)},
-		{Key: "__connect.errors.offset", Value: fmt.Append(nil, r.Offset)},
-		{Key: "__connect.errors.exception.message", Value: []byte(cause.Error())},
-		{Key: "__ktxn.errors.group", Value: []byte("shared-billing")},
-	}
-	return &kgo.Record{Topic: "bad-orders", Key: r.Key, Value: r.Value, Headers: slices.Concat(r.Headers, origin)}
-}
-
-type order struct{ Count, Price int }
-
-var errDeclined = errors.New("the card was declined")
-
-// payments declines orders with a negative price, and fails every other call for the rest.
-var payments flakyPayments
-
-type flakyPayments struct {
-	calls  atomic.Int32
-	isDown atomic.Bool // fails every call
-}
-
-func (p *flakyPayments) Charge(_ context.Context, o order) ([]byte, error) {
-	if p.isDown.Load() {
-		return nil, bubble.ErrDown
-	}
-	if o.Price < 0 {
-		return nil, errDeclined
-	}
-	if p.calls.Add(1)%2 == 1 {
-		return nil, errors.New("connection refused")
-	}
-	return fmt.Append(nil, o.Count*o.Price), nil
-}
-
-func TestPaymentOutageDeadLettersOnlyBadOrders(t *testing.T) {
-	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
-		e.Write(`{"count": 2, "price": 3}`, "garbage", `{"price": -1}`, `{"count": 1, "price": 4}`)
-		payments.isDown.Store(true)
-		defer payments.isDown.Store(false)
-		time.AfterFunc(outage.PastRetries, func() { payments.isDown.Store(false) })
-		run := billOrdersService("biller-0", billOrDeadLetter)
-		require.NoError(t, run(e.Within(outage.PastRetries+20*time.Second), e.Client))
-		e.RequireCommitted("bills", "6", "4")
-		e.RequireCommitted("bad-orders", "garbage", `{"price": -1}`)
-	})
-}
 
 // docs/recipes/share-worker.md advises returning a dead letter instead of an error.
 func TestShareWorkerPassesABadOrderOnlyIfItGetsADeadLetter(t *testing.T) {

@@ -162,8 +162,6 @@ func runHandOff(ctx context.Context, nc *netclient.Client, db store, name string
 	}
 }
 
-// The hand-off takes this function from docs/share-groups.md.
-
 func setUpGroup(ctx context.Context, nc *netclient.Client, group string) error {
 	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
 		return err

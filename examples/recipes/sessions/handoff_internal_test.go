@@ -138,7 +138,7 @@ func (s *insertOnlyStore) Save(ctx context.Context, batchID string, txn txnsessi
 	return s.sharedStore.Save(ctx, batchID, txn)
 }
 
-// docs/recipes/share-hand-off.md requires Save to succeed if the transaction is already there.
+// docs/recipes/share-hand-off.md requires a save to succeed if the transaction is already there.
 // The first Save loses its response, and no committer deletes the transaction.
 func TestHandOffWorkerStallsIfSaveRejectsARepeatedTransaction(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {

@@ -28,7 +28,7 @@ var workers = map[string]func(db *sharedStore, name string) bubble.Service{
 	"hand-off worker": func(db *sharedStore, name string) bubble.Service { return handOffWorker(db, name) },
 }
 
-// docs/recipes/share-worker.md and share-hand-off.md advise giving each worker its own ID or name.
+// docs/recipes/share-worker.md and share-hand-off.md advise giving each worker its own name.
 func TestSecondWorkerFencesTheFirstUnlessItHasItsOwnID(t *testing.T) {
 	for name, worker := range workers {
 		t.Run(name, func(t *testing.T) {
@@ -85,7 +85,7 @@ func TestRestartsDuringAnOutageDropOrdersAtTheDeliveryLimit(t *testing.T) {
 	}
 }
 
-// docs/recipes/share-worker.md advises keeping the ID across restarts.
+// docs/recipes/share-worker.md advises keeping the name, and thus the ID, across restarts.
 func TestShareWorkerAbortsItsPredecessorsTransactionOnlyWithTheSameID(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		e.Write("tea")

@@ -64,7 +64,7 @@ func TestBillOrdersKeepsItsLocksWhileTheOutputHasNoLeader(t *testing.T) {
 	}
 }
 
-// docs/reference/claim-log.md explains why billOrders sets RecordDeliveryTimeout.
+// docs/reference/claim-log.md explains why a share worker sets RecordDeliveryTimeout.
 func TestCommitToALeaderlessPartitionOutlastsTheLocksWithoutADeliveryTimeout(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		e.Write("tea")

@@ -78,7 +78,7 @@ func TestBillOrdersStopsDuringAnOutageAndLeavesItsOrders(t *testing.T) {
 	})
 }
 
-// docs/share-groups.md advises holding a failing record, and never releasing it to retry it.
+// docs/share-groups.md advises never releasing a record to retry it, and docs/recipes/share-consumer.md holding it.
 func TestHeldShareRecordOutlastsAnOutage(t *testing.T) {
 	const downtime = 3 * time.Minute // six locks
 	t.Run("worker", func(t *testing.T) {

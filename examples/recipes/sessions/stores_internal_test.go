@@ -89,7 +89,7 @@ func (s *sharedStore) checkWritable() error {
 	return nil
 }
 
-// batchTable is the store of docs/recipes/writer-and-committer.md. A batch's one record is its ID.
+// batchTable is a store for writer.go. A batch's one record is its ID.
 type batchTable struct {
 	mu      sync.Mutex
 	due     []string

@@ -3,8 +3,6 @@ package sessions
 import (
 	"context"
 	"errors"
-	"os"
-	"regexp"
 	"testing"
 	"time"
 
@@ -126,16 +124,4 @@ func TestShareWorkerCreatesOnlyMissingTopics(t *testing.T) {
 		require.NoError(t, shareWorker(e.Within(10*time.Second), e.Client))
 		e.RequireCommitted("bills", "tea")
 	})
-}
-
-// The example's file has none of the recipe's other functions, so this also shows that billOrders can be copied alone.
-func TestPackageExampleHasTheSameBillOrders(t *testing.T) {
-	workerIn := func(path string) string {
-		source, err := os.ReadFile(path)
-		require.NoError(t, err)
-		return regexp.MustCompile(`(?s)\nfunc billOrders\(.*?\n}\n`).FindString(string(source))
-	}
-	want := workerIn("worker.go")
-	require.NotEmpty(t, want)
-	require.Equal(t, want, workerIn("../../../shareconsumer/example_transaction_test.go"))
 }

@@ -190,7 +190,6 @@ func TestBatchesStayInOrderOnlyIfEachIsDoneBeforeTheNext(t *testing.T) {
 	})
 }
 
-// docs/recipes/writer-and-committer.md advises checking the output after ErrOutcomeLost.
 func TestBatchWhoseOutcomeIsLostIsNotWrittenAgain(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		saved := crashAfterPrepare(e, "tea")
@@ -210,7 +209,6 @@ func TestBatchWhoseOutcomeIsLostIsNotWrittenAgain(t *testing.T) {
 	})
 }
 
-// docs/reference/prepared-transactions.md advises calling startWriter with a retired writer's name.
 func TestRetiredWritersSavedBatchIsCommittedAndTheOtherAborted(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		db := new(textStore)

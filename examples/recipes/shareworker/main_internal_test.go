@@ -2,8 +2,11 @@ package main
 
 import (
 	"context"
+	"os"
+	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -43,6 +46,43 @@ func TestWorkerExitsIfItsClaimLogIsDeleted(t *testing.T) {
 		require.True(s.T, w.HasExited())
 		require.ErrorIs(s.T, w.Stop(), shareconsumer.ErrClaimLogLost)
 	})
+}
+
+// docs/recipes/share-worker.md advises retrying single calls inside bill. The service fails every other call.
+func TestBatchPassesAnUnreliableServiceOnlyIfBillRetries(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.Write("tea", "cake")
+		calls := 0
+		call := func() error {
+			calls++
+			if calls%2 == 0 {
+				return bubble.ErrDown
+			}
+			return nil
+		}
+		bill := func(ctx context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
+			err := call()
+			if err != nil && isFollowed {
+				err = call()
+			}
+			if err != nil {
+				return nil, err
+			}
+			return billOrder(ctx, order)
+		}
+		require.NoError(t, run(e.Within(time.Minute), e.Client, "biller", bill))
+		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"tea", "cake"}, nil)...)
+	})
+}
+
+func TestPackageExampleHasThisWorker(t *testing.T) {
+	source, err := os.ReadFile("main.go")
+	require.NoError(t, err)
+	worker := regexp.MustCompile(`(?s)(// A billFunc .*)func main\(`).FindSubmatch(source)
+	require.NotNil(t, worker)
+	example, err := os.ReadFile("../../../shareconsumer/example_transaction_test.go")
+	require.NoError(t, err)
+	require.Contains(t, string(example), string(worker[1]))
 }
 
 func TestMainBillsUntilItIsInterrupted(t *testing.T) {

@@ -1,4 +1,4 @@
-// Package consumergroup is a hand-written consume-transform-produce loop. See docs/recipes/consumer-group.md.
+// Package consumergroup is a hand-written consume-transform-produce loop on a plain session.
 package consumergroup
 
 import (
