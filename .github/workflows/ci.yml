@@ -53,7 +53,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        group: [audit, all, coverage, load, jitter, random, fuzz, torture, once, aging, mutants, databases, mysql, kafka-2.8, kafka-3.3, kafka-4.0.0, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
+        group: [audit, all, coverage, load, jitter, random, fuzz, torture, once, recipes, aging, mutants, databases, mysql, kafka-2.8, kafka-3.3, kafka-4.0.0, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
     steps:
       - *checkout
       - *go

@@ -17,6 +17,7 @@ var (
 	codeSpan = regexp.MustCompile("`([A-Za-z][\\w.]*)`")
 	testName = regexp.MustCompile(`\b(?:Test|Fuzz)[A-Z]\w*`)
 	filePath = regexp.MustCompile(`\b[A-Za-z][\w.-]*(?:/[\w.{},-]*[\w}])*`)
+	inModule = regexp.MustCompile(`-C (\S+) \./`) // as in "go run -C dir ./pkg", which names dir/pkg
 )
 
 func isSeparator(r rune) bool { return r != '_' && !unicode.IsLetter(r) && !unicode.IsDigit(r) }
@@ -81,7 +82,8 @@ func TestNamesExist(t *testing.T) {
 			last := m[1][strings.LastIndex(m[1], ".")+1:]
 			assert.True(t, words[last], "%s names %s, which is in no Go file", name, m[1])
 		}
-		for _, path := range filePath.FindAllString(link.ReplaceAllString(page, ""), -1) {
+		text := inModule.ReplaceAllString(link.ReplaceAllString(page, ""), "$1/")
+		for _, path := range filePath.FindAllString(text, -1) {
 			top, _, isPath := strings.Cut(path, "/")
 			switch _, err := os.Stat(root + "/" + top); {
 			case isPath && err == nil:
