@@ -1,9 +1,11 @@
 package shareconsumer
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"math"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -29,29 +31,27 @@ type decoder struct {
 	callHooks bool
 }
 
-// decode returns the records from offset first on, including control records, and stops after the batch that has
-// offset last. An offset outside the damaged ranges has no other record, so it may be acknowledged as a gap.
-//
-// kgo gets one batch at a time. Given several, it stops at one that it cannot decompress, and returns no error if an
-// earlier one had records: its own consumer would fetch the rest again. A share group has acquired the rest already.
-func (d decoder) decode(raw []byte, first, last int64) (recs []*kgo.Record, damaged []damagedRange) {
-	passed := first
+// decode returns the records from offset first on, including control records. An offset
+// outside the damaged ranges has no other record, so it may be acknowledged as a gap.
+func (d decoder) decode(raw []byte, first int64) (recs []*kgo.Record, damaged []damagedRange) {
 	batches, isComplete := splitBatches(raw)
-	for i := 0; i < len(batches) && passed <= last; i++ {
-		fp, next := d.process(passed, batches[i])
-		err := fp.Err
-		if err == nil {
-			recs = append(recs, fp.Records...)
-			passed = next
-			if next >= batches[i].endOffset() {
-				continue
-			}
-			err = errCutShort
+	passed := first
+	for len(batches) > 0 {
+		read := d.readIntact(passed, batches)
+		if recs == nil {
+			recs = read.records
+		} else {
+			recs = append(recs, read.records...)
+		}
+		passed = read.next
+		if len(read.rest) == 0 {
+			break
 		}
 		// The last offset in the header may itself be corrupt, so the range ends where the next batch begins.
-		bad := damagedRange{passed, math.MaxInt64, err}
-		if i+1 < len(batches) && batches[i+1].baseOffset() > passed {
-			bad.last = batches[i+1].baseOffset() - 1
+		bad := damagedRange{passed, math.MaxInt64, d.failureOf(read)}
+		batches = read.rest[1:]
+		if len(batches) > 0 && batches[0].baseOffset() > passed {
+			bad.last = batches[0].baseOffset() - 1
 		}
 		damaged = append(damaged, bad)
 	}
@@ -64,14 +64,14 @@ func (d decoder) decode(raw []byte, first, last int64) (recs []*kgo.Record, dama
 	return recs, damaged
 }
 
-// process decodes a batch with kgo. next is the offset at which kgo has stopped.
-func (d decoder) process(from int64, b rawBatch) (_ kgo.FetchPartition, next int64) {
+// readIntact reads batches as a share group delivers them, and calls the hooks.
+func (d decoder) readIntact(from int64, batches []rawBatch) intactBatches {
 	pr, topic, part := d.proto, d.partition.topic, d.partition.key.partition
-	rp := kmsg.FetchResponseTopicPartition{Partition: part, RecordBatches: b}
-	return kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
+	opts := kgo.ProcessFetchPartitionOpts{
 		KeepControlRecords: true, DisableCRCValidation: !d.checkCRC, Offset: from,
 		IsolationLevel: kgo.ReadUncommitted(), Topic: topic, Partition: part,
-	}, &rp, pr.cfg.decompressor, func(m kgo.FetchBatchMetrics) {
+	}
+	return readIntact(opts, kmsg.FetchResponseTopicPartition{Partition: part}, batches, pr.cfg.decompressor, func(m kgo.FetchBatchMetrics) {
 		if !d.callHooks {
 			return
 		}
@@ -79,6 +79,65 @@ func (d decoder) process(from int64, b rawBatch) (_ kgo.FetchPartition, next int
 			h.OnFetchBatchRead(pr.tc.BrokerMetadata(d.partition.node.id), topic, part, m)
 		}
 	})
+}
+
+// failureOf returns why the first of read.rest cannot be read. kgo says so only if no earlier batch had records.
+func (d decoder) failureOf(read intactBatches) error {
+	d.callHooks = false
+	return cmp.Or(d.readIntact(read.next, read.rest[:1]).err, errCutShort)
+}
+
+// intactBatches is the part of a fetch before the first batch that cannot be read in full.
+type intactBatches struct {
+	records []*kgo.Record
+	next    int64      // the offset up to which the decoding has passed every record
+	rest    []rawBatch // that batch and all later ones
+	err     error      // kgo's error. It may be nil although there is a rest, or be that of a later batch
+}
+
+// readIntact decodes consecutive batches of a response with kgo. Neither kgo's error nor its next offset shows how
+// far every record was read, so it counts the records of each batch:
+//
+//   - kgo stops at a batch that it cannot decompress, and returns no error if an earlier one had records. Its own
+//     consumer would fetch the rest again, but a share group has acquired that already.
+//   - kgo continues behind a batch whose records end early, as with a decompressor that stops at a limit.
+func readIntact(opts kgo.ProcessFetchPartitionOpts, rp kmsg.FetchResponseTopicPartition, batches []rawBatch,
+	decompressor kgo.Decompressor, onIntact func(kgo.FetchBatchMetrics),
+) intactBatches {
+	read := intactBatches{next: opts.Offset, rest: batches}
+	isIntact := true
+	rp.RecordBatches = joined(batches)
+	fp, _ := kgo.ProcessFetchPartition(opts, &rp, decompressor, func(decoded kgo.FetchBatchMetrics) {
+		if !isIntact {
+			return
+		}
+		b := read.rest[0]
+		isSkipped := b.endOffset() <= read.next
+		isIntact = isSkipped || decoded.NumRecords >= b.fewestRecords()
+		if isIntact {
+			read.next = max(read.next, b.endOffset())
+			read.rest = read.rest[1:]
+			onIntact(decoded)
+		}
+	})
+	read.records = fp.Records
+	if len(read.rest) > 0 {
+		read.records = slices.DeleteFunc(read.records, func(r *kgo.Record) bool { return r.Offset >= read.next })
+	}
+	read.err = fp.Err
+	return read
+}
+
+// joined returns the bytes of consecutive batches from splitBatches, without a copy.
+func joined(batches []rawBatch) []byte {
+	if len(batches) == 0 {
+		return nil
+	}
+	size := 0
+	for _, b := range batches {
+		size += len(b)
+	}
+	return batches[0][:size]
 }
 
 // rawBatch is a record batch as fetched, or a message of the formats before Kafka 0.11, which a log may still have.
@@ -127,4 +186,14 @@ func (b rawBatch) fewestRecords() int {
 		return 1
 	}
 	return int(int32(binary.BigEndian.Uint32(b[57:])))
+}
+
+// throughOffset returns the beginning of raw, up to the end of the batch that has an offset.
+func throughOffset(raw []byte, offset int64) []byte {
+	batches, _ := splitBatches(raw)
+	i := slices.IndexFunc(batches, func(b rawBatch) bool { return b.baseOffset() > offset && !b.isMessage() })
+	if i < 0 {
+		return raw
+	}
+	return joined(batches[:i])
 }

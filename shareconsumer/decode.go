@@ -1,7 +1,6 @@
 package shareconsumer
 
 import (
-	"math"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -55,7 +54,7 @@ func (pr *protocol) decodeFetch(f *flight, resp *kmsg.ShareFetchResponse) {
 // which may contain other records and may lack some of the acquired offsets.
 func (pr *protocol) decodePartition(p *sharePartition, rp *kmsg.ShareFetchResponseTopicPartition, deadline time.Time) *decodedPartition {
 	raw := rawRecords{bytes: rp.Records, first: rp.AcquiredRecords[0].FirstOffset}
-	recs, damaged := decoder{proto: pr, partition: p, checkCRC: true, callHooks: true}.decode(raw.bytes, raw.first, math.MaxInt64)
+	recs, damaged := decoder{proto: pr, partition: p, checkCRC: true, callHooks: true}.decode(raw.bytes, raw.first)
 	got := &decodedPartition{recs: make([]lockedRecord, 0, len(recs)), raw: raw}
 	i := 0
 	for _, a := range rp.AcquiredRecords {

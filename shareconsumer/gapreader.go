@@ -75,8 +75,11 @@ func (g *gapReader) next(ctx context.Context) ([]*Record, error) {
 // It adds the other offsets to g.empty.
 func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 	from := g.unread[0].First
-	fp, next, rest := g.decodeIntact(rp, from)
-	if next <= from {
+	opts := kgo.ProcessFetchPartitionOpts{Offset: from, IsolationLevel: kgo.ReadCommitted(), Topic: g.topic, Partition: g.partition.Index}
+	batches, _ := splitBatches(rp.RecordBatches)
+	intact := readIntact(opts, *rp, batches, g.proto.cfg.decompressor, func(kgo.FetchBatchMetrics) {})
+	if intact.next <= from {
+		rest := intact.rest
 		if len(rest) == 0 { // an open transaction hides the rest for now
 			g.unread = nil
 			return nil
@@ -85,10 +88,10 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 		if len(rest) > 1 { // the header may be what is corrupt
 			end = rest[1].baseOffset()
 		}
-		g.giveUp(max(end, from+1), fmt.Errorf("their batch cannot be read: %w", cmp.Or(fp.Err, errCutShort)))
+		g.giveUp(max(end, from+1), fmt.Errorf("their batch cannot be read: %w", cmp.Or(intact.err, errCutShort)))
 		return nil
 	}
-	read := g.takeBelow(next)
+	read := g.takeBelow(intact.next)
 	acq := &acquisition{
 		proto:      g.proto,
 		session:    &shareSession{lost: true},
@@ -98,7 +101,7 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 	}
 	var recs []*Record
 	var offsets claimlog.Ranges
-	for _, r := range fp.Records {
+	for _, r := range intact.records {
 		if read.Has(r.Offset) {
 			lock := &lockedRecord{offset: r.Offset, record: r, from: acq, stage: delivered}
 			recs = append(recs, new(lock.forApplication(r)))
@@ -108,30 +111,6 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 	acq.unfinished = len(recs)
 	g.addEmpty(read.Without(offsets))
 	return recs
-}
-
-// decodeIntact decodes a fetch. next is the offset up to which it has passed every record, and rest has the batches
-// from the first one that it could not read in full. kgo's own next offset may be behind such a batch.
-//
-// Unlike a [decoder], it gives kgo all batches together, because a marker ends the aborted transaction of earlier ones.
-func (g *gapReader) decodeIntact(rp *kmsg.FetchResponseTopicPartition, from int64) (_ kgo.FetchPartition, next int64, rest []rawBatch) {
-	next = from
-	rest, _ = splitBatches(rp.RecordBatches)
-	isIntact := true
-	fp, _ := kgo.ProcessFetchPartition(kgo.ProcessFetchPartitionOpts{
-		Offset: from, IsolationLevel: kgo.ReadCommitted(), Topic: g.topic, Partition: g.partition.Index,
-	}, rp, g.proto.cfg.decompressor, func(decoded kgo.FetchBatchMetrics) {
-		if !isIntact || len(rest) == 0 {
-			return
-		}
-		end := rest[0].endOffset()
-		isIntact = end <= from || decoded.NumRecords >= rest[0].fewestRecords()
-		if isIntact {
-			next = max(next, end)
-			rest = rest[1:]
-		}
-	})
-	return fp, next, rest
 }
 
 // skipDeleted gives up the offsets below the start of the partition.

@@ -49,7 +49,7 @@ func (pr *protocol) reread(recs []*lockedRecord, checkCRC bool) map[*lockedRecor
 	for acq, byOffset := range byAcquisition {
 		offsets := slices.Collect(maps.Keys(byOffset))
 		d := decoder{proto: pr, partition: acq.partition, checkCRC: checkCRC}
-		decoded, _ := d.decode(acq.raw.bytes, slices.Min(offsets), slices.Max(offsets))
+		decoded, _ := d.decode(throughOffset(acq.raw.bytes, slices.Max(offsets)), slices.Min(offsets))
 		for _, rec := range decoded {
 			if r := byOffset[rec.Offset]; r != nil {
 				rec.Context = acq.raw.contexts[rec.Offset] //nolint:fatcontext // each record has its own

@@ -17,7 +17,9 @@ import (
 //     [ErrTransactionalAcksUnsupported]. If you fix the cause and the failed step then succeeds, Err is nil again.
 //
 // Err is nil before the first Poll, and while the consumer retries by itself: during an outage, after it has lost its
-// membership or its locks, and while a topic or an ACL of its input is missing. Poll reports those errors.
+// membership or its locks, and while a topic or an ACL of its input is missing. Poll reports those errors. One
+// outage is an exception: if the first Poll gets no start offset for a partition for 20 s, the group may have been
+// deleted, so the error is ErrClaimLogConfig.
 func (c *Consumer) Err() error {
 	pr := &c.proto
 	if pr.tc == nil {

@@ -34,7 +34,7 @@ func (pr *protocol) warnOfTopicErrors(topics []string) {
 	failing = pr.lookUpErrors(slices.Collect(maps.Keys(failing)))
 	for _, topic := range slices.Sorted(maps.Keys(failing)) {
 		// The quotes show a space in the name.
-		pr.log.Log(kgo.LogLevelWarn, "subscribed topic cannot be read; check its name", "group", pr.group, "topic", strconv.Quote(topic), "err", failing[topic])
+		pr.log.Log(kgo.LogLevelWarn, "subscribed topic cannot be read", "group", pr.group, "topic", strconv.Quote(topic), "err", failing[topic])
 	}
 }
 
