@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/producer"
@@ -196,5 +197,14 @@ func TestContextThatCannotBeComparedWorksLikeAnyOther(t *testing.T) {
 				require.ErrorIs(t, s.Commit(ctx), context.DeadlineExceeded)
 			})
 		})
+	}
+}
+
+// Produce compares each record's context with the last one. Reflection would allocate for that, several times.
+func TestComparingContextsAllocatesNothing(t *testing.T) {
+	type wrapper struct{ context.Context }
+	for _, ctx := range []context.Context{context.Background(), t.Context(), wrapper{t.Context()}} {
+		require.True(t, kgocompat.Same(ctx, ctx))
+		require.Zero(t, testing.AllocsPerRun(100, func() { kgocompat.Same(ctx, ctx) }))
 	}
 }

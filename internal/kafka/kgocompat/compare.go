@@ -9,9 +9,12 @@ import (
 // IsComparable reports whether v can be compared with == or be a map's key, without a panic.
 func IsComparable(v any) bool { return reflect.ValueOf(v).Comparable() }
 
-// Same is a == b for values that a user supplies, such as contexts. It returns false where that would panic, as for
-// two structs that contain a slice.
-func Same(a, b any) bool { return SameType(a, b) && IsComparable(a) && a == b }
+// Same is a == b for values that a user supplies, such as contexts. It returns false where that panics, as for two
+// structs that contain a slice. Produce calls it for each record, where IsComparable would triple the CPU time.
+func Same(a, b any) bool {
+	defer func() { _ = recover() }()
+	return a == b
+}
 
 // SameType reports whether a and b have the same dynamic type.
 func SameType(a, b any) bool { return reflect.TypeOf(a) == reflect.TypeOf(b) }
