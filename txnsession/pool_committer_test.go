@@ -77,7 +77,7 @@ func TestStaleCoordinatorDelaysAHandedOffIDForSecondsOnly(t *testing.T) {
 		defer stale.Remove()
 		began := time.Now()
 		k.acquire(p)
-		require.InDelta(t, 10, time.Since(began).Seconds(), 2)
+		require.InDelta(t, 3.6, time.Since(began).Seconds(), 0.7)
 	}, txntest.NumBrokers(3))
 }
 

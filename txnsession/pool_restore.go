@@ -18,7 +18,7 @@ import (
 const longestRestorePause = time.Second
 
 // longestGlancing limits how long restore relies on seemsToAwaitCommitter alone.
-const longestGlancing = 10 * time.Second
+const longestGlancing = 3 * time.Second
 
 var restoreBackoff = wait.Doubling(5*time.Millisecond, longestRestorePause)
 
