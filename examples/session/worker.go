@@ -102,7 +102,7 @@ func (w *worker) ship(ctx context.Context, session *txnsession.Session, consumer
 	}
 	if err := consumer.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(orders...)...); err != nil {
 		abortErr := session.Abort(ctx)
-		consumer.MarkAcks(kgo.AckRelease, orders...)
+		shareconsumer.Batch{Records: orders}.Rewind()
 		lostLock := errors.Is(err, shareconsumer.ErrNotHeld) || errors.Is(err, shareconsumer.ErrDuplicate)
 		if lostLock { // another worker may have these orders now, so poll again
 			return abortErr

@@ -44,6 +44,7 @@ func run(ctx context.Context, nc *netclient.Client, connection []kgo.Opt, name s
 		kgo.BlockRebalanceOnPoll(),                   // a rebalance waits for AllowRebalance
 		kgo.Balancers(kgo.StickyBalancer()),          // eager: no new generation during a batch
 		kgo.SessionTimeout(10*time.Second),           // how long a killed worker keeps its partitions
+		kgo.FetchMaxWait(500*time.Millisecond),       // how long a new partition can wait for its first fetch
 	)...)
 	if err != nil {
 		return err
@@ -53,18 +54,19 @@ func run(ctx context.Context, nc *netclient.Client, connection []kgo.Opt, name s
 	for ctx.Err() == nil && pool.Err() == nil {
 		fetches := orders.PollRecords(ctx, 500)        // there may be records despite an error
 		polled := txnsession.PolledBy(orders, fetches) // immediately after the poll
+		if err := fetches.Err(); err != nil && ctx.Err() == nil {
+			slog.Warn("poll failed", "err", err) // kgo retries
+		}
 		err := billBatch(ctx, pool, fetches.Records(), polled, bill)
 		if txnsession.IsOutcomeUnknown(err) {
 			return err // only a new consumer knows where to continue
 		}
-		if err != nil {
-			polled.Rewind() // or the next poll would skip these orders
-		}
-		orders.AllowRebalance()
-		if err := errors.Join(err, fetches.Err()); err != nil && ctx.Err() == nil {
+		if err != nil && ctx.Err() == nil {
 			slog.Warn("retrying", "err", err)
+			polled.Rewind() // or the next poll would skip these orders
 			time.Sleep(time.Second)
 		}
+		orders.AllowRebalance()
 	}
 	return pool.Err()
 }

@@ -35,7 +35,7 @@ func billOrder(_ context.Context, order *shareconsumer.Record) (*kgo.Record, err
 	return &kgo.Record{Topic: "bills", Key: order.Key, Value: order.Value}, nil
 }
 
-func runWorker(ctx context.Context, nc *netclient.Client, db store, name string, bill billFunc) error {
+func runWorker(ctx context.Context, nc *netclient.Client, committer *txnsession.Committer, db store, name string, bill billFunc) error {
 	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
 		return err
 	}
@@ -53,8 +53,9 @@ func runWorker(ctx context.Context, nc *netclient.Client, db store, name string,
 	if err != nil {
 		return err
 	}
-	defer pool.Close(ctx)                        // leaves prepared transactions to the committer
-	if err := pool.Initialize(ctx); err != nil { // aborts what a killed predecessor left open
+	defer pool.Close(ctx) // leaves prepared transactions to the committer
+	commitSaved(ctx, committer, db)
+	if err := pool.Initialize(ctx); err != nil { // aborts whatever a predecessor's IDs still have open
 		return err
 	}
 
@@ -75,14 +76,16 @@ func runWorker(ctx context.Context, nc *netclient.Client, db store, name string,
 
 func handOff(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer.Consumer, db store, batch []*shareconsumer.Record, bill billFunc) error {
 	var bills []*kgo.Record
-	for _, order := range batch { // before the transaction, which holds back the consumers of bills
-		b, err := bill(ctx, order)
-		if err != nil {
-			return err
+	for len(bills) < len(batch) && ctx.Err() == nil { // before the transaction, so its timeout does not limit the work
+		b, err := bill(ctx, batch[len(bills)])
+		if err != nil { // hold the order: after a lost lock, polling again would count as a delivery
+			slog.Warn("unable to bill an order", "err", err)
+			time.Sleep(time.Second)
+			continue
 		}
 		bills = append(bills, b)
 	}
-	txn, err := pool.Prepare(ctx, func(ctx context.Context, session *txnsession.Session) error {
+	txn, err := pool.Prepare(ctx, func(ctx context.Context, session *txnsession.Session) error { // not called if ctx is done
 		out, err := producer.For(session)
 		if err != nil {
 			return err
@@ -105,27 +108,26 @@ func handOff(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer.C
 	}
 }
 
-func runCommitter(ctx context.Context, nc *netclient.Client, db store) error {
-	committer, err := txnsession.NewCommitter(nc)
-	if err != nil {
-		return err
-	}
+func runCommitter(ctx context.Context, committer *txnsession.Committer, db store) {
 	for tick := time.Tick(time.Second); ctx.Err() == nil; <-tick {
-		pending, err := db.pending()
-		attempt, cancel := context.WithTimeout(ctx, 30*time.Second) // Commit retries until then
-		for _, r := range committer.Commit(attempt, pending) {
-			err = errors.Join(err, r.Err)
-			hasEnded := r.Status == txnsession.WasCommitted || r.Status == txnsession.WasAborted
-			if hasEnded || errors.Is(r.Err, txnsession.ErrOutcomeLost) { // the claim log has the outcome
-				err = errors.Join(err, db.remove(r.Txn))
-			}
-		}
-		cancel()
-		if err != nil && ctx.Err() == nil {
-			slog.Warn("unable to commit every transaction", "err", err)
+		commitSaved(ctx, committer, db)
+	}
+}
+
+func commitSaved(ctx context.Context, committer *txnsession.Committer, db store) {
+	pending, err := db.pending()
+	attempt, cancel := context.WithTimeout(ctx, 30*time.Second) // Commit retries until then
+	defer cancel()
+	for _, r := range committer.Commit(attempt, pending) {
+		err = errors.Join(err, r.Err)
+		hasEnded := r.Status == txnsession.WasCommitted || r.Status == txnsession.WasAborted
+		if hasEnded || errors.Is(r.Err, txnsession.ErrOutcomeLost) { // the claim log has the outcome
+			err = errors.Join(err, db.remove(r.Txn))
 		}
 	}
-	return nil
+	if err != nil && ctx.Err() == nil {
+		slog.Warn("unable to commit every transaction", "err", err)
+	}
 }
 
 // store is a set of transactions, each in a file of an existing directory.
@@ -178,17 +180,24 @@ func main() {
 	name := flag.String("name", "biller", "this worker's own name, which it keeps across restarts")
 	isCommitter := flag.Bool("committer", false, "be the committer instead of a worker")
 	flag.Parse()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	nc, err := netclient.New(kgo.SeedBrokers(strings.Split(*brokers, ",")...))
-	if err == nil {
-		if *isCommitter {
-			err = runCommitter(ctx, nc, store(*dir))
-		} else {
-			err = runWorker(ctx, nc, store(*dir), *name, billOrder)
+	err := func() error {
+		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+		defer stop()
+		nc, err := netclient.New(kgo.SeedBrokers(strings.Split(*brokers, ",")...))
+		if err != nil {
+			return err
 		}
-		nc.Close()
-	}
-	stop()
+		defer nc.Close()
+		committer, err := txnsession.NewCommitter(nc)
+		if err != nil {
+			return err
+		}
+		if *isCommitter {
+			runCommitter(ctx, committer, store(*dir))
+			return nil
+		}
+		return runWorker(ctx, nc, committer, store(*dir), *name, billOrder)
+	}()
 	if err != nil && !errors.Is(err, context.Canceled) {
 		slog.Error("the process has stopped", "err", err)
 		os.Exit(1)

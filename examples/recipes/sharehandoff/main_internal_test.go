@@ -23,14 +23,17 @@ func newRecipe(t *testing.T) recipetest.Recipe { return recipeWith(store(t.TempD
 func recipeWith(db store) recipetest.Recipe {
 	return recipetest.Recipe{
 		Work: func(ctx context.Context, p *recipetest.Process) error {
-			return runWorker(ctx, p.Client, db, p.Name, func(ctx context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
+			return runWorker(ctx, p.Client, p.Committer, db, p.Name, func(ctx context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
 				if err := p.Serve(); err != nil {
 					return nil, err
 				}
 				return billOrder(ctx, order)
 			})
 		},
-		Commit: func(ctx context.Context, p *recipetest.Process) error { return runCommitter(ctx, p.Client, db) },
+		Commit: func(ctx context.Context, p *recipetest.Process) error {
+			runCommitter(ctx, p.Committer, db)
+			return nil
+		},
 	}
 }
 
@@ -83,6 +86,21 @@ func TestEachOrderIsBilledOnceIfTheCommitterIsDownForAnHour(t *testing.T) {
 		pending, err := db.pending()
 		require.NoError(s.T, err)
 		require.Empty(s.T, pending)
+	})
+}
+
+// If each start aborted its predecessor's transaction, the orders would use up their deliveries.
+func TestRestartsWithoutACommitterLoseNoOrder(t *testing.T) {
+	recipe := recipeWith(store(t.TempDir()))
+	recipe.Commit = nil
+	recipetest.Play(t, func(*testing.T) recipetest.Recipe { return recipe }, func(s *recipetest.Scene) {
+		s.Order(9)
+		for range 6 {
+			w := s.StartWorker("biller")
+			bubble.Pass(10 * time.Second)
+			require.NoError(s.T, w.Stop())
+		}
+		s.RequireBilledAfter(0)
 	})
 }
 

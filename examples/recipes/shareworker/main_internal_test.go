@@ -6,7 +6,6 @@ import (
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
@@ -48,30 +47,18 @@ func TestWorkerExitsIfItsClaimLogIsDeleted(t *testing.T) {
 	})
 }
 
-// docs/recipes/share-worker.md advises retrying single calls inside bill. The service fails every other call.
-func TestBatchPassesAnUnreliableServiceOnlyIfBillRetries(t *testing.T) {
-	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
-		e.Write("tea", "cake")
+func TestBatchPassesAServiceThatFailsEveryOtherCall(t *testing.T) {
+	recipetest.Play(t, newRecipe, func(s *recipetest.Scene) {
 		calls := 0
-		call := func() error {
+		s.SetService(func() error {
 			calls++
 			if calls%2 == 0 {
 				return bubble.ErrDown
 			}
 			return nil
-		}
-		bill := func(ctx context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
-			err := call()
-			if err != nil && isFollowed {
-				err = call()
-			}
-			if err != nil {
-				return nil, err
-			}
-			return billOrder(ctx, order)
-		}
-		require.NoError(t, run(e.Within(time.Minute), e.Client, "biller", bill))
-		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"tea", "cake"}, nil)...)
+		})
+		s.Order(9)
+		s.RequireBilledAfter(recipetest.Moment, s.StartWorker("biller"))
 	})
 }
 

@@ -60,7 +60,7 @@ func writeBatch(ctx context.Context, pool *txnsession.Pool, db store, name strin
 		return err // nothing is prepared, and the batch stays due
 	}
 	for { // an unsaved transaction would block consumers until its timeout
-		err := db.save(ctx, id, txn)
+		err := db.save(context.WithoutCancel(ctx), id, txn) // also at a shutdown
 		if err == nil || ctx.Err() != nil {
 			return err
 		}

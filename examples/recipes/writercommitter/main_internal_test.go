@@ -13,7 +13,6 @@ import (
 
 	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
 	"github.com/ktxn/ktxn/internal/testkit/outage"
-	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -45,18 +44,11 @@ func newRecipe(t *testing.T) recipetest.Recipe {
 func recipeWith(t *testing.T, db, input store) recipetest.Recipe {
 	return recipetest.Recipe{
 		Work: func(ctx context.Context, p *recipetest.Process) error {
-			committer, err := txnsession.NewCommitter(p.Client)
-			if err != nil {
-				return err
-			}
-			return runWriter(ctx, p.Client, committer, db, p.Name)
+			return runWriter(ctx, p.Client, p.Committer, db, p.Name)
 		},
 		Commit: func(ctx context.Context, p *recipetest.Process) error {
-			committer, err := txnsession.NewCommitter(p.Client)
-			if err == nil {
-				runCommitter(ctx, committer, db)
-			}
-			return err
+			runCommitter(ctx, p.Committer, db)
+			return nil
 		},
 		Order: func(value string) { insert(t, input, "biller", value) },
 	}

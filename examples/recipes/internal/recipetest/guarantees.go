@@ -223,7 +223,16 @@ func survivesServiceOutage(s *Scene) {
 	workers := []*Process{s.StartBusy(), s.StartWorker("other")}
 	s.SetService(bubble.FailingFor(time.Hour))
 	s.Order(9)
-	bubble.Pass(time.Hour - time.Second)
+	for range 10 { // each cut loses a share group's locks, twice as often as a record has deliveries
+		bubble.Pass(time.Hour/10 - 2*time.Second)
+		for _, w := range workers {
+			w.Network.DownAll()
+		}
+		bubble.Pass(time.Second)
+		for _, w := range workers {
+			w.Network.UpAll()
+		}
+	}
 	require.Len(s.T, s.Records("bills"), 3)
 	s.RequireBilledAfter(Moment, workers...)
 }

@@ -17,12 +17,14 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/txnsession"
 )
 
 // Process is a worker or a committer, with a network of its own.
 type Process struct {
 	Name       string
 	Client     *netclient.Client
+	Committer  *txnsession.Committer
 	Connection []kgo.Opt
 	Network    *faultnet.Net
 
@@ -38,6 +40,8 @@ func (s *Scene) start(name string, run func(context.Context, *Process) error) *P
 	p.Connection = slices.Concat(s.Opts(), own)
 	var err error
 	p.Client, err = s.NewClient(own...)
+	require.NoError(s.T, err)
+	p.Committer, err = txnsession.NewCommitter(p.Client)
 	require.NoError(s.T, err)
 	ctx, cancel := context.WithCancel(s.T.Context())
 	p.cancel = cancel
