@@ -19,6 +19,7 @@ const misuseSeeds = 150
 func TestRandomCalls(t *testing.T) {
 	runSeeds(t, misuseSeeds, func(t *testing.T, seed uint64, seen *coverage) {
 		t.Helper()
+		seen.require(callPoolPrepare, callPoolErr)
 		w := newWorld(t, seed, seen)
 		w.makeCalls()
 		w.checkRecovery()
@@ -36,6 +37,9 @@ func runSeeds(t *testing.T, defaultSeeds uint64, run func(t *testing.T, seed uin
 			defer reportLeak(t)
 			synctest.Test(t, func(t *testing.T) { run(t, seed, seen) })
 		})
+	}
+	if count >= correctSeeds && !t.Failed() {
+		seen.checkCalls(t)
 	}
 	if count >= coveringSeeds && !t.Failed() {
 		seen.check(t)
@@ -61,4 +65,6 @@ func (w *world) check(committed []*kgo.Record) {
 	m.checkDropsAreLogged()
 	m.checkFailuresHaveACause()
 	m.checkWaitsAreLogged()
+	m.checkPoolPrepares()
+	m.checkPoolErrs()
 }

@@ -22,7 +22,9 @@ func topCalls() []kind {
 	return []kind{
 		{12, "", caller.transact},
 		{12, "", caller.do},
+		{5, "", caller.prepare},
 		{4, "", caller.borrow},
+		{2, "", caller.probePool},
 		{3, "Initialize at any time", caller.initialize},
 		{6, "Begin at any time", caller.begin},
 		{6, "Commit at any time", caller.commit},
@@ -46,6 +48,8 @@ func workCalls() []kind {
 		{3, "Flush in a transaction", caller.flush},
 		{5, "leave a goroutine behind", caller.produceLater},
 		{2, "Do in a transaction", caller.do},
+		{1, "Pool.Prepare in a transaction", caller.prepare},
+		{1, "", caller.probePool},
 		{2, "Commit early", caller.commit},
 		{1, "Abort early", caller.abort},
 		{1, "Begin again", caller.begin},

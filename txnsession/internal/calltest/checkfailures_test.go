@@ -10,7 +10,7 @@ import (
 // while it was open. So an earlier drop may not fail it, nor a late record of a failed Do.
 func (m *model) checkFailuresHaveACause() {
 	for _, c := range m.calls {
-		if !c.op.commits() || isFunctionsOwn(c.err) {
+		if !c.op.flushes() || isFunctionsOwn(c.err) {
 			continue
 		}
 		t := m.subjectOf(c)

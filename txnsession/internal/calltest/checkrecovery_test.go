@@ -16,6 +16,7 @@ func (w *world) checkRecovery() {
 	if !slices.ContainsFunc(w.calls, func(c *call) bool { return c.op == opClosePool }) {
 		c.checkPoolIsWhole()
 	}
+	c.probePool()
 }
 
 func (c caller) checkSessionWorks() {

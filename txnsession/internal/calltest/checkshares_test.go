@@ -15,6 +15,7 @@ func (g *shareGroup) check(bills map[string]int) {
 		g.checkFinishedOnce(g.deliveriesOf(order))
 	}
 	g.checkPreparedClaims()
+	g.checkRewinds()
 	g.seen.note("Prepare found that another member was first", slices.ContainsFunc(g.members, func(m *member) bool { return m.wasSecond }))
 	for _, m := range g.members {
 		g.checkCorrectMemberIsLeftAlone(m)
@@ -54,13 +55,11 @@ func (d *delivery) isFinished() bool {
 	return d.isAckCommitted() || d.mark == kgo.AckAccept || d.mark == kgo.AckReject
 }
 
-// isForgotten reports whether the member has neither acknowledged the record nor seen an error about it.
-func (d *delivery) isForgotten() bool {
-	return !d.isInTransaction && d.mark == 0 && !d.hasFailedWithErr
-}
+// isForgotten reports whether the member has neither acknowledged nor rewound the record.
+func (d *delivery) isForgotten() bool { return !d.wasAcknowledged() && d.rewound.IsZero() }
 
 // wasAcknowledged includes the release that follows an error.
-func (d *delivery) wasAcknowledged() bool { return !d.isForgotten() }
+func (d *delivery) wasAcknowledged() bool { return d.isInTransaction || d.mark != 0 }
 
 // mayHaveLostLock reports whether the lock may have expired while the member worked.
 func (d *delivery) mayHaveLostLock() bool {

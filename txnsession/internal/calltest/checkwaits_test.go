@@ -29,7 +29,7 @@ func (m *model) checkWaitsAreLogged() {
 		switch {
 		case m.seen.note("a promise blocks for a minute", isLong && c.op == opPromise):
 			explanations = promises
-		case m.seen.note("a caller waits a minute for the pool", isLong && (c.op == opAcquire || c.op == opEnterDo)):
+		case m.seen.note("a caller waits a minute for the pool", isLong && c.op.borrows()):
 			explanations = pools
 		case isLong:
 			explanations = slices.Concat(promises, m.linesOfFaults())

@@ -1,6 +1,7 @@
 package calltest_test
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,11 +21,17 @@ func (b *biller) handle(ds []*delivery, job time.Duration) {
 	if len(ds) == 0 || b.seen.note("SIGTERM interrupted a job", b.isInterruptedWithin(job)) {
 		return
 	}
-	var orders []*shareconsumer.Record
+	if b.hasTimeForRetry(ds) && b.sometimes("rewind after the job has failed", 5) {
+		b.member.rewind(ds)
+		return
+	}
+	orders := batchOf(ds).Records
 	var bills []*kgo.Record
 	for _, d := range ds {
-		orders = append(orders, d.Record)
 		bills = append(bills, copyOf(b.bills[d.order]))
+	}
+	if b.sometimes("defer a rewind", 2) {
+		defer b.member.rewind(ds)
 	}
 	if b.handsOff && !b.oneIn(4) {
 		b.billAndHandOff(ds, orders, bills)
@@ -32,12 +39,18 @@ func (b *biller) handle(ds []*delivery, job time.Duration) {
 		return
 	}
 	if b.sometimes("defer a release", 2) {
-		defer b.member.consumer.MarkAcks(kgo.AckRelease, orders...)
+		defer b.mark(kgo.AckRelease, ds)
 	}
 	b.turns <- struct{}{}
-	b.bill(orders, bills)
+	b.bill(ds, bills)
 	<-b.turns
 	b.hasAcknowledged.Store(true)
+}
+
+// hasTimeForRetry reports whether the locks last for another job. A rewind does not extend them.
+func (b *biller) hasTimeForRetry(ds []*delivery) bool {
+	expiresSoon := func(d *delivery) bool { return time.Until(d.lockExpires) < lockDuration*2/3 }
+	return b.group.autoRenews || !slices.ContainsFunc(ds, expiresSoon)
 }
 
 func (b *biller) isInterruptedWithin(d time.Duration) bool {
@@ -50,7 +63,8 @@ func (b *biller) isInterruptedWithin(d time.Duration) bool {
 }
 
 // bill commits the bills and finishes the orders, or gives the orders back.
-func (b *biller) bill(orders []*shareconsumer.Record, bills []*kgo.Record) {
+func (b *biller) bill(ds []*delivery, bills []*kgo.Record) {
+	orders := batchOf(ds).Records
 	marksAfterCommit := b.sometimes("mark after the commit", 3)
 	isRedelivered := isAnyRedelivered(orders)
 	a := b.newAttempt(bills)
@@ -63,6 +77,8 @@ func (b *biller) bill(orders []*shareconsumer.Record, bills []*kgo.Record) {
 			if err := b.acknowledge(b.derive(ctx), s, orders); err != nil {
 				return err
 			}
+			noteInTransaction(ds)
+			b.member.mayRewind("rewind in a transaction", ds)
 		}
 		if !isRedelivered && b.sometimes("abort, and give the orders back", 4) { // repeated releases would drop them
 			return errRedeliver
@@ -74,20 +90,35 @@ func (b *biller) bill(orders []*shareconsumer.Record, bills []*kgo.Record) {
 	})
 	switch {
 	case errors.Is(err, errRollback):
-		b.bill(orders, a.forRetry())
+		b.bill(ds, a.forRetry())
 	case errors.Is(err, errRedeliver):
 		b.member.did(fmt.Sprint("gave back the orders of ", valuesOf(bills)), nil)
 		wereReturnedByAbort := !marksAfterCommit
-		if !wereReturnedByAbort || b.oneIn(2) {
-			b.member.consumer.MarkAcks(kgo.AckRelease, orders...)
+		switch {
+		case b.hasTimeForRetry(ds) && b.sometimes("rewind after an abort", 2):
+			b.member.rewind(ds)
+		case !wereReturnedByAbort || b.oneIn(2):
+			b.mark(kgo.AckRelease, ds)
 		}
 	case b.member.succeeds(fmt.Sprint("the transaction of ", valuesOf(bills)), err):
 		b.member.succeeds("producing", a.result())
-		b.billed.Add(int32(len(bills)))
+		b.noteBilled(ds)
 		if marksAfterCommit {
-			b.member.consumer.MarkAcks(pick(b.dice, kgo.AckAccept, kgo.AckReject), orders...)
+			b.mark(pick(b.dice, kgo.AckAccept, kgo.AckReject), ds)
 		}
 	}
+}
+
+func (b *biller) noteBilled(ds []*delivery) {
+	noteBilled(ds)
+	b.billed.Add(int32(len(ds)))
+}
+
+func (b *biller) mark(status kgo.AckStatus, ds []*delivery) {
+	for _, d := range ds {
+		d.mark = cmp.Or(d.mark, status)
+	}
+	b.member.consumer.MarkAcks(status, batchOf(ds).Records...)
 }
 
 // acknowledge adds the orders to the transaction, in one call or several.

@@ -17,6 +17,7 @@ import (
 func TestCorrectHandOffs(t *testing.T) {
 	runSeeds(t, correctSeeds, func(t *testing.T, seed uint64, seen *coverage) {
 		t.Helper()
+		seen.require(callPoolPrepare)
 		store := newHandOffs(t, newDice(seed, seen))
 		c := &checkpoints{program: newProgram(store.scene, time.Second), store: store}
 		c.startWriter()
@@ -88,6 +89,8 @@ func (c *checkpoints) checkpoint() {
 	switch {
 	case c.pool == nil:
 		c.checkpointIn(ctx, c.session)
+	case c.oneIn(3):
+		c.checkpointInPrepare(ctx)
 	case c.oneIn(2):
 		c.checkpointInDo(ctx)
 	default:
@@ -105,6 +108,26 @@ func (c *checkpoints) checkpointInDo(ctx context.Context) {
 		return nil
 	}))
 	c.pending = nil
+}
+
+// checkpointInPrepare leaves the commit to another process, before or after a restart.
+func (c *checkpoints) checkpointInPrepare(ctx context.Context) {
+	var b *batch
+	var a *attempt
+	txn, err := c.prepareIn(ctx, c.pool, func(ctx context.Context, s *txnsession.Session) error {
+		b, a = c.fill(ctx, s)
+		return nil
+	})
+	require.NoError(c, err)
+	c.writer.succeeds("producing", a.result())
+	c.pending = b
+	t := c.store.save(b, txn, identity{txn.ProducerID, txn.ProducerEpoch})
+	if c.sometimes("restart before the commit", 3) {
+		c.restart(pick(c.dice, c.writer.crash, c.writer.exit))
+		return
+	}
+	c.recoverTicket(t)
+	c.current = nil // the pool may initialize the ID once the transaction has ended
 }
 
 func (c *checkpoints) checkpointIn(ctx context.Context, s *txnsession.Session) {

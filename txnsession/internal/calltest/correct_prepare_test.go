@@ -23,7 +23,7 @@ func (b *biller) billAndHandOff(ds []*delivery, orders []*shareconsumer.Record, 
 		m.succeeds("the marks", results.FirstErr())
 	}
 	ctx := b.reuseOr(b.limit(context.Background()))
-	c := m.beginClaim(p, ds, func() { b.billed.Add(int32(len(bills))) })
+	c := m.beginClaim(p, ds, func() { b.noteBilled(ds) })
 	a := b.newAttempt(bills)
 	a.write(ctx, c.session)
 	isPrepared := m.succeeds("acknowledging", b.acknowledge(b.derive(ctx), c.session, orders)) &&
@@ -33,9 +33,7 @@ func (b *biller) billAndHandOff(ds []*delivery, orders []*shareconsumer.Record, 
 		return
 	}
 	m.succeeds("producing", a.result())
-	for _, d := range ds {
-		d.isInTransaction = true
-	}
+	noteInTransaction(ds)
 	c.handOff()
 }
 

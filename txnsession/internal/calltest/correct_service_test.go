@@ -17,6 +17,7 @@ import (
 func TestCorrectCalls(t *testing.T) {
 	runSeeds(t, correctSeeds, func(t *testing.T, seed uint64, seen *coverage) {
 		t.Helper()
+		seen.require(callPoolPrepare, callPoolErr)
 		v := newService(t, newDice(seed, seen))
 		for i := range 1 + v.intN(3) {
 			own := v.newOwnSession(v.host, fmt.Sprint("worker-", i))
@@ -30,6 +31,7 @@ func TestCorrectCalls(t *testing.T) {
 		}
 		v.running.Wait()
 		v.host.exit()
+		v.committer.exit()
 		v.checkOutput(topics...)
 	})
 }
@@ -51,6 +53,7 @@ func newService(t *testing.T, d *dice) *service {
 	s.tell(fmt.Sprint("transaction version ", version))
 	v := &service{program: newProgram(s, time.Second)}
 	v.host = v.start("service")
+	v.committer = v.start("committer")
 	v.pool = v.host.newPool("pool", pick(d, 1, 1, 2, 3))
 	v.inner = v.host.newPool("inner", 1)
 	return v

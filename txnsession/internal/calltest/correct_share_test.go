@@ -7,12 +7,16 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/shareconsumer"
 )
 
 func TestCorrectShares(t *testing.T) {
 	runSeeds(t, correctSeeds, func(t *testing.T, seed uint64, seen *coverage) {
 		t.Helper()
-		g := newShareGroup(t, newDice(seed, seen))
+		seen.require(callRewind, callConsumerErr, callPoolErr)
+		d := newDice(seed, seen)
+		g := newShareGroup(t, d, pick(d, mechanisms...))
 		b := &billing{program: newProgram(g.scene, 100*time.Millisecond), group: g}
 		b.awaitsAborts = true // an order cannot be released while it is in a transaction
 		b.bills = b.newRecords(g.orders, billsTopic)
@@ -32,6 +36,7 @@ func TestCorrectShares(t *testing.T) {
 		}
 		b.checkOutput(billsTopic)
 		g.checkPreparedClaims()
+		g.checkRewinds()
 	})
 }
 
@@ -105,6 +110,7 @@ func (b *biller) exit() {
 	if !b.member.hasDied {
 		b.member.noteClosed()
 		b.member.exit()
+		b.member.checkConsumerErr(shareconsumer.ErrClosed)
 	}
 }
 

@@ -23,8 +23,9 @@ type program struct {
 	latency      time.Duration
 	longestPause time.Duration
 	producerOpts []kgo.ProducerOpt
-	hasRoom      bool // a producer's buffer is never full
-	awaitsAborts bool // it does not leave them to Pool.Release, which aborts in the background
+	hasRoom      bool     // a producer's buffer is never full
+	awaitsAborts bool     // it does not leave them to Pool.Release, which aborts in the background
+	committer    *process // commits what inPool prepares; nil if the program does not call Pool.Prepare there
 
 	sharing  sync.Mutex
 	wanted   map[string]int    // how often a consumer must see each value

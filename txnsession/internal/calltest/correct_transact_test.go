@@ -25,9 +25,13 @@ func (p *program) inSession(s *txnsession.Session) transactor {
 	}
 }
 
-// inPool chooses between Do and Acquire for each transaction.
+// inPool chooses between Do, Prepare and Acquire for each transaction.
 func (p *program) inPool(pool *txnsession.Pool) transactor {
 	return func(ctx context.Context, work body) error {
+		defer p.checkPoolRuns(pool)
+		if p.committer != nil && p.sometimes("hand off with Pool.Prepare", 3) {
+			return p.prepareAndCommit(ctx, pool, work)
+		}
 		if !p.sometimes("Acquire", 2) {
 			return p.do(ctx, pool, work)
 		}
@@ -56,6 +60,16 @@ func (p *program) do(given context.Context, pool *txnsession.Pool, work body) er
 		}
 		return nil
 	})
+}
+
+// prepareAndCommit waits until the program's committer has committed the transaction.
+func (p *program) prepareAndCommit(ctx context.Context, pool *txnsession.Pool, work body) error {
+	txn, err := p.prepareIn(ctx, pool, work)
+	if err != nil {
+		return err
+	}
+	p.think()
+	return commitPrepared(p.derive(ctx), p.committer.client, txn)
 }
 
 func (p *program) beginAndCommit(ctx context.Context, s *txnsession.Session, work body) error {

@@ -10,10 +10,19 @@ import (
 // coveringSeeds is how many seeds reach every situation. In fewer, scheduling decides whether the rarest ones occur.
 const coveringSeeds = 150
 
+// The calls that a test can require.
+const (
+	callRewind      = "Batch.Rewind"
+	callConsumerErr = "Consumer.Err"
+	callPoolPrepare = "Pool.Prepare"
+	callPoolErr     = "Pool.Err"
+)
+
 // coverage counts situations over all seeds. Without it, a change could make a check pass because nothing reaches it.
 type coverage struct {
-	mu     sync.Mutex
-	counts map[string]int
+	mu       sync.Mutex
+	counts   map[string]int
+	required []string
 }
 
 func newCoverage() *coverage { return &coverage{counts: make(map[string]int)} }
@@ -28,6 +37,23 @@ func (c *coverage) note(situation string, happened bool) bool {
 	}
 	c.counts[situation] = count
 	return happened
+}
+
+// require names the calls that a test must draw. Otherwise a call that is removed together with its note is not missed.
+func (c *coverage) require(calls ...string) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.required = calls
+}
+
+// checkCalls needs fewer seeds than check, because the required calls are frequent.
+func (c *coverage) checkCalls(t *testing.T) {
+	t.Helper()
+	for _, call := range c.required {
+		if c.counts[call] == 0 {
+			t.Errorf("no seed drew this call: %s", call)
+		}
+	}
 }
 
 func (c *coverage) check(t *testing.T) {

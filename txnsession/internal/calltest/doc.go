@@ -1,7 +1,7 @@
 // Package calltest checks that no sequence of calls loses a record in silence, and that no guard against a mistake
 // harms a correct program. It uses only the public API, on txntest inside testing/synctest.
 //
-// It has two modes of three tests each: those named TestRandom make mistakes and meet faults, and those named
+// It has two modes of four tests each: those named TestRandom make mistakes and meet faults, and those named
 // TestCorrect do neither. Each test runs every seed. The checks are in the files that begin with "check".
 //
 // # Sessions and pools
@@ -16,6 +16,10 @@
 // Concurrent calls have no known order, so model_test.go works out which transactions a call may have met, and a
 // check fails only if no order explains the result.
 //
+// A caller of Pool.Prepare commits the result with a Committer, or forgets it. The model treats the call as it treats Do:
+// after an error, no record may appear, not even one that a late goroutine produces during the next request. Pool.Err
+// must be nil until Close, whatever the faults.
+//
 // To add a kind of call, write a method of caller that makes it through caller.record, and list the method in a table
 // of caller_test.go. If the call ends or fails a transaction, also list its op in history_test.go.
 //
@@ -29,7 +33,7 @@
 //
 // Every verdict that a process gets is compared with what a consumer finally reads. A prepared transaction must be
 // committed wholly or not at all, only if somebody decided so, and always if it was recovered in time. A nil error
-// that hides a loss must come with a warning.
+// that hides a loss must come with a warning. After an error of Pool.Prepare, no transaction may stay open.
 //
 // # Share consumers
 //
@@ -58,18 +62,42 @@
 // validation of the claim then prevents a second bill. In TestCorrectShares, a committer is slow or forgets only if the
 // members have AutoRenew, and a writer flushes its marks before it dies.
 //
+// # Rewinds
+//
+// The members of every share test rewind batches: before their work, in and after a transaction, twice, and long after
+// they have handled them. checkrewinds_test.go requires that:
+//
+//   - No broker delivers a rewound order again before its member has polled it, according to the ShareFetch responses.
+//     The exceptions are a lock that may be lost or expired, a paused topic, a release and a closed consumer.
+//   - No Poll comes back empty while a rewound order waits.
+//   - Poll never repeats an order that is finished, or that the member has polled again and still holds.
+//
+// # Workers
+//
+// In TestRandomWorkers and TestCorrectWorkers, members run the loop of a share worker: they poll, call Pool.Do or
+// Pool.Prepare, and rewind after any error. A seed has four phases:
+//
+//  1. The workers' functions fail, panic and cancel their contexts. In TestRandomWorkers, transactions also time out,
+//     lose requests and end with unknown outcomes, and the brokers become unreachable.
+//  2. The failures end, and the workers finish the orders. Each order must have exactly one bill.
+//  3. One worker may be idle until its transactional IDs expire. It must then bill a new order at the first attempt.
+//     Up to here, Pool.Err and Consumer.Err must be nil.
+//  4. That worker is closed, perhaps after a successor has taken over its pool. In TestRandomWorkers, its claim log may
+//     be deleted instead, or its netclient closed. Err must report the cause, and transactions must fail.
+//
 // # Correct programs
 //
 // The files that begin with "correct" draw programs that follow the documentation, on a healthy cluster. They need no
 // model: every call must succeed, every record must be committed once unless the program withdraws it, and nothing may
 // be logged above INFO. All of them derive contexts, reuse those of other transactions, and retry aborted records.
 //
-//   - In TestCorrectCalls, requests use sessions, Do and Acquire. They fail, retry, nest and start follow-ups. A group
-//     consumer may share their pool, and a deploy may fence a process in the middle of a transaction.
+//   - In TestCorrectCalls, requests use sessions, Do, Pool.Prepare and Acquire. They fail, retry, nest and start
+//     follow-ups. A group consumer may share their pool, and a deploy may fence a process in the middle of a transaction.
 //   - In TestCorrectHandOffs, a writer saves checkpoints, half of them idle, in every form. It exits or crashes between
 //     its calls, and other processes commit the checkpoints, also concurrently and repeatedly.
 //   - In TestCorrectShares, members bill orders in their poll loop or in workers, with marks,
-//     AcknowledgeTransactionally or AddShareAcks. They defer releases, run long jobs, hand off, and stop at SIGTERM.
+//     AcknowledgeTransactionally or AddShareAcks. They defer releases and rewinds, run long jobs, hand off, and stop
+//     at SIGTERM.
 //
 // There are three exceptions, in which the library lacks the information to do better:
 //
@@ -78,6 +106,9 @@
 //   - SIGTERM interrupts no member before its first acknowledgement, because Close would warn.
 //
 // # Running it
+//
+// A run of 40 seeds or more fails if a test no longer draws a call that it passes to coverage.require. One of 150 or more
+// also fails if no seed reaches a situation that the test notes.
 //
 // A seed repeats the choices, but not the scheduling of goroutines, so a failure may need several runs:
 //

@@ -15,6 +15,7 @@ import (
 func TestRandomHandOffs(t *testing.T) {
 	runSeeds(t, misuseSeeds, func(t *testing.T, seed uint64, seen *coverage) {
 		t.Helper()
+		seen.require(callPoolPrepare, callPoolErr)
 		h := newHandOffs(t, newDice(seed, seen))
 		for range 3 + h.intN(8) {
 			h.step()

@@ -71,9 +71,12 @@ func (w *writer) transact() {
 	w.h.batches = append(w.h.batches, b)
 	run := w.transactInSession
 	if w.pool != nil {
-		run = w.transactInDo
+		run = pick(w.h.dice, w.transactInDo, w.transactInDo, w.transactInPrepare)
 	}
 	err := run(b)
+	if w.pool != nil && !w.isDead() {
+		w.checkPoolErr(err)
+	}
 	w.followsCommit = b.mayCommit && !b.isEmpty()
 	if !w.did(b.name+" is over", err) || w.isDead() {
 		w.kill()

@@ -30,15 +30,22 @@ const (
 	opClosePool      op = "Pool.Close"
 	opAcquire        op = "Acquire"
 	opRelease        op = "Release"
-	opEnterDo        op = "Do, before its function"
+	opEnterDo        op = "Do or Pool.Prepare, before its function"
 	opLeaveDo        op = "Do, after its function"
+	opLeavePrepare   op = "Pool.Prepare, after its function"
+	opCommitPrepared op = "Committer.Commit"
+	opPoolErr        op = "Pool.Err"
 )
 
 func (o op) begins() bool  { return o == opBegin || o == opEnterDo }
 func (o op) commits() bool { return o == opCommit || o == opLeaveDo }
+func (o op) borrows() bool { return o == opAcquire || o == opEnterDo }
+
+// flushes reports whether the call succeeds only if all of its transaction's records are written.
+func (o op) flushes() bool { return o.commits() || o == opLeavePrepare }
 
 // ends reports whether the call may close a transaction to new work.
-func (o op) ends() bool { return o.commits() || o == opAbort || o == opClose || o == opRelease }
+func (o op) ends() bool { return o.flushes() || o == opAbort || o == opClose || o == opRelease }
 
 // mayFailCommit reports whether the call is a reason for its transaction not to commit.
 func (o op) mayFailCommit() bool {

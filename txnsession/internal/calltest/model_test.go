@@ -139,6 +139,10 @@ func (m *model) subjectOf(c *call) *txn {
 
 // applyResult takes the library at its word. The checks then compare that with the topics.
 func (m *model) applyResult(c *call) {
+	if c.op == opCommitPrepared {
+		m.applyCommitterResult(c)
+		return
+	}
 	if mayHaveSentCommit(c) {
 		for _, t := range m.subjectsOf(c) {
 			t.mayBeCommitted = true
@@ -159,6 +163,21 @@ func (m *model) applyResult(c *call) {
 	}
 }
 
+// applyCommitterResult applies the result to the transaction that the loan's Pool.Prepare has returned.
+func (m *model) applyCommitterResult(c *call) {
+	for _, t := range m.subjectsOf(c.loan.leave) {
+		t.mayBeCommitted = true
+	}
+	t := m.subjectOf(c.loan.leave)
+	switch {
+	case t == nil:
+	case c.err == nil:
+		t.isCommitted = true
+	case txnsession.IsNotCommitted(c.err):
+		t.denial = c
+	}
+}
+
 func mayHaveSentCommit(c *call) bool {
 	switch c.op {
 	case opCommit:
@@ -170,9 +189,10 @@ func mayHaveSentCommit(c *call) bool {
 	}
 }
 
-// invitesRetry reports whether c is a Do whose error says that none of its records will appear.
+// invitesRetry reports whether c is a Do or Pool.Prepare whose error says that none of its records will appear.
 func invitesRetry(c *call) bool {
-	if c.op != opLeaveDo || c.err == nil || errors.Is(c.err, errPanic) {
+	endsRequest := c.op == opLeaveDo || c.op == opLeavePrepare
+	if !endsRequest || c.err == nil || errors.Is(c.err, errPanic) {
 		return false
 	}
 	return !txnsession.IsOutcomeUnknown(c.err) || txnsession.IsNotCommitted(c.err) || txnsession.NeverSent(c.err)

@@ -9,7 +9,7 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// loan is one use of a pool's session, by Do or Acquire.
+// loan is one use of a pool's session, by Do, Prepare or Acquire. What the model says of Do applies to Prepare too.
 type loan struct {
 	session *txnsession.Session
 	start   tick  // the last one before the borrower called For
@@ -41,29 +41,39 @@ func (c caller) holding(s *txnsession.Session) caller {
 	return c
 }
 
-// do records Do as two calls, one on each side of its function.
+func (c caller) probePool() {
+	made := c.start(&call{op: opPoolErr})
+	c.finish(made, c.pool.Err())
+}
+
 func (c caller) do() {
-	if c.depth >= maxDepth {
-		return
+	if c.depth < maxDepth {
+		c.serve(opLeaveDo, c.pool.Do)
 	}
+}
+
+// serve records Do or Prepare as two calls, one on each side of its function. It returns the last that it has recorded.
+func (c caller) serve(leave op, run transactor) *call {
 	ctx := c.newContext()
 	enter := c.start(c.withoutSession().newCall(ctx, opEnterDo))
 	last := enter
 	err := catch(func() error {
-		return c.pool.Do(ctx, func(ctx context.Context, s *txnsession.Session) error {
+		return run(ctx, func(ctx context.Context, s *txnsession.Session) error {
 			in := c.holding(s)
 			in.ctx, in.dos, in.depth = ctx, append(slices.Clip(c.dos), in.loan), c.depth+1
 			enter.session, enter.loan = s, in.loan
 			_, enter.before = observe(s)
 			c.finish(enter, nil)
 			defer func() {
-				last = c.start(in.newCall(ctx, opLeaveDo))
+				last = c.start(in.newCall(ctx, leave))
 				in.loan.leave = last
 			}()
 			return in.handleRequest(c)
 		})
 	})
 	c.finish(last, err)
+	c.probePool()
+	return last
 }
 
 // handleRequest is Do's function. outer is the caller of Do.

@@ -39,6 +39,10 @@ type member struct {
 	polls      int
 	deliveries []*delivery
 	closed     time.Time
+
+	stale       [][]*delivery // the batches that it has handled
+	emptyPolls  []time.Time   // when a Poll returned no record
+	disruptions []period      // in which it may lose locks, whatever it calls
 }
 
 func (g *shareGroup) newMember() *member {
@@ -48,9 +52,7 @@ func (g *shareGroup) newMember() *member {
 // newMemberWith returns a member whose recorded fetches have the given latency.
 func (g *shareGroup) newMemberWith(fetchLatency time.Duration, sessionOpts ...txnsession.Opt) *member {
 	m := &member{process: g.newProcess("member"), g: g}
-	if g.handsOff {
-		g.acquisitions.watch(m.process, fetchLatency)
-	}
+	g.acquisitions.watch(m.process, fetchLatency)
 	opts := []shareconsumer.Opt{shareconsumer.Topics(ordersTopic), shareconsumer.MaxWait(5 * time.Second)}
 	if g.mechanism == claimLog {
 		opts = append(opts, shareconsumer.ClaimLog(claimsTopic))
@@ -124,6 +126,7 @@ func (m *member) close() {
 	if m.closed.IsZero() {
 		m.noteClosed()
 		m.did("Close", m.consumer.Close(m.patiently()))
+		m.checkConsumerErr(shareconsumer.ErrClosed)
 	}
 }
 
@@ -143,6 +146,10 @@ func (m *member) poll(wait time.Duration) []*delivery {
 	polled, err := m.consumer.Poll(m.within(wait), m.drawBatchSize())
 	if !errors.Is(err, context.DeadlineExceeded) {
 		assert.NoError(m.g, err)
+	}
+	m.checkConsumerErr(nil)
+	if len(polled.Records) == 0 {
+		m.emptyPolls = append(m.emptyPolls, time.Now())
 	}
 	var ds []*delivery
 	for _, r := range polled.Records {
@@ -175,6 +182,10 @@ func (m *member) drawBatchSize() int {
 func (m *member) handle(ds []*delivery) {
 	switch {
 	case len(ds) == 0:
+		return
+	case !m.isCareful && m.g.sometimes("rewind instead of billing", 6):
+		m.work()
+		m.rewind(ds)
 	case !m.isCareful && m.g.sometimes("mark outside a transaction", 3):
 		m.markEach(ds)
 	case !m.isCareful && m.g.handsOff && !m.g.oneIn(4):
@@ -182,12 +193,17 @@ func (m *member) handle(ds []*delivery) {
 	default:
 		m.transact(ds)
 	}
+	m.mayRewind("rewind a batch that is handled", ds)
 	for _, d := range ds {
 		d.left = time.Now()
 	}
+	m.stale = append(m.stale, ds)
 }
 
 func (m *member) work() {
+	if len(m.stale) > 0 {
+		m.mayRewind("rewind a stale batch", pick(m.g.dice, m.stale...))
+	}
 	if m.errs("work slowly", 4) {
 		testkit.Pause(pick(m.g.dice, lockDuration+2*time.Second, 3*lockDuration))
 	}
@@ -256,14 +272,20 @@ func (m *member) tryToPrepare(ds []*delivery) {
 	}
 }
 
-// releaseAfter releases the orders of an aborted transaction, unless the member has chosen to abort it.
+// releaseAfter releases or rewinds the orders of an aborted transaction, unless the member has chosen to abort it.
 func (m *member) releaseAfter(err error, ds []*delivery) {
 	if errors.Is(err, errRollback) {
 		return
 	}
+	rewinds := m.g.oneIn(2)
 	for _, d := range ds {
 		d.hasFailedWithErr = true
-		d.Ack(kgo.AckRelease)
+		if !rewinds {
+			m.markOne(d, kgo.AckRelease)
+		}
+	}
+	if rewinds {
+		m.rewind(ds)
 	}
 }
 
@@ -296,6 +318,7 @@ func (m *member) billAndAcknowledge(s *txnsession.Session, ds []*delivery) error
 	if m.errs("close in a transaction", 12) {
 		m.close()
 	}
+	m.mayRewind("rewind in a transaction", ds)
 	if m.errs("abort after acknowledging", 6) {
 		return errRollback
 	}

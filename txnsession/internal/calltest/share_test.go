@@ -19,7 +19,9 @@ import (
 func TestRandomShares(t *testing.T) {
 	runSeeds(t, misuseSeeds, func(t *testing.T, seed uint64, seen *coverage) {
 		t.Helper()
-		g := newShareGroup(t, newDice(seed, seen))
+		seen.require(callRewind, callConsumerErr)
+		d := newDice(seed, seen)
+		g := newShareGroup(t, d, pick(d, mechanisms...))
 		var running sync.WaitGroup
 		for range 1 + g.intN(3) {
 			running.Go(g.newMember().run)
@@ -60,6 +62,8 @@ const (
 	locksExpire ackMechanism = "KIP-1289, whose locks expire"
 )
 
+var mechanisms = []ackMechanism{claimLog, claimLog, locksHeld, locksExpire}
+
 // shareGroup is a seed in which the members of a share group concurrently write a bill for each order.
 type shareGroup struct {
 	*scene
@@ -71,7 +75,7 @@ type shareGroup struct {
 	handsOff     bool // members prepare some transactions, and may leave them to the committer
 	committer    *process
 	committing   sync.WaitGroup
-	acquisitions acquisitions // recorded only if handsOff is set
+	acquisitions acquisitions
 
 	members []*member
 }
@@ -87,9 +91,11 @@ type delivery struct {
 	polled      time.Time
 	lockExpires time.Time // unless it is renewed
 	left        time.Time // when the member last did something with it
+	rewound     time.Time // when its batch was first rewound, or zero
 
 	isBilled         atomic.Bool   // in a transaction that its writer or the committer takes to be committed
 	isInTransaction  bool          // it was acknowledged in a transaction, whatever the outcome
+	isInDoubt        bool          // that transaction's outcome was unknown
 	isRejected       bool          // that acknowledgement was a reject
 	mark             kgo.AckStatus // the first one outside a transaction, or 0
 	contradicted     time.Time     // when it got a mark that contradicts its acknowledgement and must be reported, or zero
@@ -102,20 +108,26 @@ func (d *delivery) String() string {
 
 func (d *delivery) isAckCommitted() bool { return d.isInTransaction && d.isBilled.Load() }
 
+func noteInTransaction(ds []*delivery) {
+	for _, d := range ds {
+		d.isInTransaction = true
+	}
+}
+
 func noteBilled(ds []*delivery) {
 	for _, d := range ds {
 		d.isBilled.Store(true)
 	}
 }
 
-func newShareGroup(t *testing.T, d *dice) *shareGroup {
+func newShareGroup(t *testing.T, d *dice, mechanism ackMechanism, opts ...txntest.Opt) *shareGroup {
 	t.Helper()
 	g := &shareGroup{
-		mechanism: pick(d, claimLog, claimLog, locksHeld, locksExpire), autoRenews: d.oneIn(2),
+		mechanism: mechanism, autoRenews: d.oneIn(2),
 		partitions: pick[int32](d, 1, 2), orders: 4 + d.intN(16),
 	}
 	g.handsOff = g.mechanism == claimLog && !d.oneIn(6)
-	opts := []txntest.Opt{txntest.NumBrokers(pick(d, 1, 1, 2)), txntest.SeedTopics(g.partitions, ordersTopic, billsTopic)}
+	opts = append(opts, txntest.NumBrokers(pick(d, 1, 1, 2)), txntest.SeedTopics(g.partitions, ordersTopic, billsTopic))
 	switch g.mechanism {
 	case locksHeld:
 		opts = append(opts, txntest.KIP1289(txntest.LocksHeld))
@@ -143,14 +155,16 @@ func newShareGroup(t *testing.T, d *dice) *shareGroup {
 }
 
 // placeOrders writes the input, whose values are the orders' numbers.
-func (g *shareGroup) placeOrders() {
+func (g *shareGroup) placeOrders() { g.placeOrdersBetween(0, g.orders) }
+
+func (g *shareGroup) placeOrdersBetween(first, end int) {
 	cl, err := kgo.NewClient(append(g.cluster.Opts(), kgo.RecordPartitioner(kgo.ManualPartitioner()))...)
 	if err != nil {
 		g.Error(err)
 		return
 	}
 	defer cl.Close()
-	for order := range g.orders {
+	for order := first; order < end; order++ {
 		r := &kgo.Record{Topic: ordersTopic, Partition: int32(g.intN(int(g.partitions))), Value: []byte(strconv.Itoa(order))}
 		cl.Produce(g.Context(), r, nil)
 		if g.oneIn(4) {
