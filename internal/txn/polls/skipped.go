@@ -73,7 +73,7 @@ type Skipped struct{ First, Last int64 }
 type polledRange struct {
 	first, next int64  // the offset of the first record, and the offset after the last
 	polledAt    uint64 // when the range was polled, by pollClock
-	sentIn      *Fate  // the last transaction whose offsets have included them; nil if none has
+	sentIn      *Fate  // the transaction that is taken to have their output; nil if none has
 }
 
 // maxRanges limits the ranges of a partition whose offsets are never sent.
@@ -146,6 +146,9 @@ func (l *Log) Send(key partition, offset int64, in *Fate, aborts *AbortLog) (ski
 				skipped = Skipped{First: r.first, Last: r.next - 1}
 				ok = true
 			}
+		case r.sentIn != nil && !r.sentIn.isAborted.Load():
+			// Its output is in that transaction, which another process may commit. This one's abort would not lose it.
+			kept = append(kept, r)
 		default:
 			r.sentIn = in
 			kept = append(kept, r)

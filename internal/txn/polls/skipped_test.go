@@ -50,3 +50,20 @@ func TestAbortWithoutOffsetsSkipsOnlyThePollBeforeIt(t *testing.T) {
 	log.Add(tenFrom(20))
 	require.Zero(t, continueWith(log, tenFrom(30), aborts))
 }
+
+// A writer that leaves the commit to another process may never learn the outcome.
+func TestAbortOfALaterTransactionSkipsNoPollOfAPreparedOne(t *testing.T) {
+	for _, isPreparedAborted := range []bool{false, true} {
+		log := new(polls.Log)
+		prepared, later := new(polls.Fate), new(polls.Fate)
+		log.Add(tenFrom(0))
+		log.Send(input, 10, prepared, nil)
+		log.Add(tenFrom(10))
+		log.Send(input, 20, later, nil)
+		later.Settle(false, true)
+		log.Forget(tenFrom(10))
+		prepared.Settle(false, isPreparedAborted)
+		isReported := continueWith(log, tenFrom(10), nil) == polls.Skipped{First: 0, Last: 9}
+		require.Equal(t, isPreparedAborted, isReported)
+	}
+}
