@@ -81,16 +81,18 @@ func TestStaleCoordinatorDelaysAHandedOffIDForSecondsOnly(t *testing.T) {
 	}, txntest.NumBrokers(3))
 }
 
-// The transaction has no record, and so no marker to find. Only its start time shows that the abort is no successor's.
+// The transaction has no record, and so no marker to find, and the timeout has no tag. Only the start time that the
+// pool has seen shows that the abort is no successor's.
 func TestPoolContinuesIfAHandedOffTransactionTimesOutAtASkippedEpoch(t *testing.T) {
 	onKafka400(t, func(t *testing.T, k *kit) {
-		p := k.pool(1, txnsession.TransactionTimeout(3*time.Second))
+		p := k.pool(1, timesOut, txnsession.ForLoop())
 		s := k.acquire(p)
-		k.beginUnconfirmed(s, faultnet.CutAfter)
-		require.NoError(t, k.sendOffsets(k.Ctx(), s))
+		k.beginWithOffsets(s)
 		_, err := s.Prepare(k.Ctx())
 		require.NoError(t, err)
 		p.Release(s)
+		bubble.Pass(100 * time.Millisecond)
+		k.timeOutSkipping(s)
 		require.Greater(t, k.acquire(p).ProducerEpoch(), s.ProducerEpoch()+1)
 	})
 }
