@@ -83,7 +83,7 @@ func (s *Session) runRequest(ctx context.Context, fn, finish func(context.Contex
 		err = finish(ctx, s)
 	}
 	hasSucceeded = err == nil
-	invitesRetry := err != nil && (!IsOutcomeUnknown(err) || IsNotCommitted(err))
+	invitesRetry := err != nil && (!IsOutcomeUnknown(err) || IsNotCommitted(err) || NeverSent(err))
 	if invitesRetry && s.mayHaveCommitted(commitsBefore) {
 		return s.unsafeToRetry(err)
 	}

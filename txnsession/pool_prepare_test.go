@@ -86,7 +86,7 @@ func TestNothingIsPreparedAfterAnErrorOfPoolPrepare(t *testing.T) {
 func TestPoolPrepareForbidsARetryIfItsFunctionHasEndedTheTransaction(t *testing.T) {
 	t.Parallel()
 	embedded(t, func(t *testing.T, k *kit) {
-		p := k.pool(2)
+		p := k.pool(3)
 		_, err := p.Prepare(k.Ctx(), nil)
 		require.True(t, txnsession.NeverSent(err), "%v", err)
 		for _, end := range []func(*txnsession.Session, context.Context) error{
@@ -95,12 +95,17 @@ func TestPoolPrepareForbidsARetryIfItsFunctionHasEndedTheTransaction(t *testing.
 				_, err := s.Prepare(ctx)
 				return err
 			},
+			func(s *txnsession.Session, _ context.Context) error { // the commit stays unresolved
+				k.delayResponse(kmsg.EndTxn, 5*time.Second)
+				require.True(t, txnsession.IsOutcomeUnknown(s.Commit(k.Within(time.Second))))
+				return nil
+			},
 		} {
 			_, err := p.Prepare(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
 				require.NoError(t, k.producing("a")(ctx, s))
 				return end(s, ctx)
 			})
-			require.True(t, txnsession.IsOutcomeUnknown(err), "%v", err)
+			require.True(t, txnsession.IsOutcomeUnknown(err) && !txnsession.NeverSent(err), "%v", err)
 		}
 	})
 }
