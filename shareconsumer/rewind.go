@@ -34,6 +34,7 @@ func (b Batch) Rewind() {
 // rewind buffers fresh copies of those records that the application still has to finish.
 func (pr *protocol) rewind(recs []*Record) {
 	pr.mu.Lock()
+	pr.fates.hasAcknowledged = true // like a release, it shows that the application does not take polled records for finished
 	unfinished := pr.unfinished(recs)
 	pr.mu.Unlock()
 	copies := pr.copiesToBuffer(unfinished)

@@ -151,6 +151,19 @@ func TestRewindLeavesToTheGroupWhatTheConsumerCannotReturn(t *testing.T) {
 
 func first(b shareconsumer.Batch, _ error) shareconsumer.Batch { return b }
 
+// A service is down from the start, and the program is stopped while it tries again.
+func TestProgramThatHasOnlyRewoundMayLeaveItsRecordsToClose(t *testing.T) {
+	embedded(t, func(k *kit) {
+		k.write("a")
+		log := k.withLog()
+		c := k.consumer()
+		k.pollBatch(c, 1).Rewind()
+		k.poll(c, 1)
+		require.NoError(k, c.Close(k.Ctx()))
+		require.Empty(k, log.Lines("WARN"))
+	})
+}
+
 func TestRewindWakesAWaitingPoll(t *testing.T) {
 	embedded(t, func(k *kit) {
 		k.write("a")
