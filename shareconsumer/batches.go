@@ -38,7 +38,7 @@ func (d decoder) decode(raw []byte, first int64) (recs []*kgo.Record, damaged []
 	passed := first
 	for len(batches) > 0 {
 		read := d.readIntact(passed, batches)
-		if recs == nil {
+		if recs == nil { // the usual case, which needs no copy
 			recs = read.records
 		} else {
 			recs = append(recs, read.records...)

@@ -29,7 +29,9 @@ const endGrace = 10 * time.Second
 // usually because the pool keeps trying to commit. After any other error they never do,
 // and the caller may retry. The errors of [Pool.Acquire] apply.
 //
-// fn should leave the end of the transaction to Do; for a two-phase commit, use [Pool.Prepare]. If it has committed and returns nil, so
+// For a two-phase commit, use [Pool.Prepare] instead.
+//
+// fn should leave the end of the transaction to Do. If it has committed and returns nil, so
 // does Do. If it has aborted and returns nil, Do's error is [IsNotCommitted]. If fn
 // returns an error although records are or may be committed, Do's error wraps fn's and is
 // [IsOutcomeUnknown], because a retry is not safe. That includes any error after Prepare: fn

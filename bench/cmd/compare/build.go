@@ -99,7 +99,8 @@ func (c *comparison) buildEarlier(ctx context.Context, rows []row) error {
 			"-buildvcs=false", "-trimpath", "-tags="+tags, "-o", binary, "./workers/ktxn").CombinedOutput()
 	}
 	_, err := build("nogaps")
-	if c.lacksHandOff = err != nil; c.lacksHandOff {
+	c.lacksHandOff = err != nil
+	if c.lacksHandOff {
 		_, err = build("nogaps,nohandoff")
 	}
 	if c.lacksHandOff && slices.ContainsFunc(rows, row.needsHandOff) {

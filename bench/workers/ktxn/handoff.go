@@ -43,7 +43,8 @@ func (c *client) Bill(ctx context.Context, group string, m *worker.Meter) (err e
 		return err
 	}
 	defer b.orders.Close(ctx)
-	if b.pool, err = txnsession.NewPool(c.nc, group, c.job.IDs, txnsession.TransactionTimeout(10*time.Minute)); err != nil {
+	b.pool, err = txnsession.NewPool(c.nc, group, c.job.IDs, txnsession.TransactionTimeout(10*time.Minute))
+	if err != nil {
 		return err
 	}
 	defer b.pool.Close(ctx)

@@ -44,6 +44,9 @@
 //     Otherwise txnsession.PolledBy accepts a stale poll: TestPolledAcrossRebalances.
 //   - A record's Recycle finds its pool in the record's context. Otherwise it panics in a loop's handler:
 //     TestHandlerMayRecycleItsRecords.
+//   - ProcessFetchPartition calls its hook for each batch in order, with the number of records that it has decoded.
+//     Otherwise a share consumer rejects intact batches, or takes a damaged one's offsets for gaps:
+//     TestEachAcquiredRecordIsReturnedOrReportedWhicheverBatchIsDamaged.
 //
 // The library also matches five of kgo's texts:
 //

@@ -74,11 +74,12 @@ func main() {
 }
 
 func (r *run) run(ctx context.Context) (err error) {
-	var isKnown bool
-	if r.recipe, isKnown = recipes[r.name]; !isKnown {
+	r.recipe = recipes[r.name]
+	if r.newInput == nil {
 		return fmt.Errorf("there is no recipe %q", r.name)
 	}
-	if r.dir, err = os.MkdirTemp("", "ktxn-"+r.name); err != nil {
+	r.dir, err = os.MkdirTemp("", "ktxn-"+r.name)
+	if err != nil {
 		return err
 	}
 	if out, err := exec.CommandContext(ctx, "go", "build", "-o", r.program(), "./"+r.name).CombinedOutput(); err != nil {
@@ -87,7 +88,8 @@ func (r *run) run(ctx context.Context) (err error) {
 	spec := kafkatest.ThreeNodes()
 	spec.Proxied = true
 	spec.Overrides += "\ngroup.share.delivery.count.limit=10" // so that the run can require every order
-	if r.cluster, err = kafkatest.Start(ctx, spec); err != nil {
+	r.cluster, err = kafkatest.Start(ctx, spec)
+	if err != nil {
 		return err
 	}
 	defer r.cluster.Close()
