@@ -42,6 +42,12 @@ func TestReceiptOfVersion1(t *testing.T) {
 	}
 }
 
+func TestStartRecordOfVersion1(t *testing.T) {
+	s := receiptSequence{at: progress{"box", 3, 30}}
+	require.NoError(t, addAll(&s, []*kgo.Record{{Offset: 31, Key: []byte("start"), Value: []byte("\x01")}}))
+	require.Equal(t, receiptSequence{at: progress{"box", 3, 30}}, s)
+}
+
 // During a rollout, rows with another hash would overtake a failed row.
 func TestKeyHashIsFNV1aOfTopicZeroAndKey(t *testing.T) {
 	require.Equal(t, int64(-2361327707992201626), keyHash(&kgo.Record{Topic: "orders", Key: []byte("42")}))

@@ -1,12 +1,14 @@
 package main
 
 import (
+	"encoding/base64"
 	"slices"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/txntest"
@@ -58,4 +60,20 @@ func TestResettingBothPositionsReplaysTheLettersAgain(t *testing.T) {
 			require.Equal(t, slices.Concat(values, values), k.replayedValues())
 		})
 	}
+}
+
+// Release c6012ed3 stores this record, which is the only position once the group's offsets have expired.
+func TestReplayContinuesAtAReleasedPosition(t *testing.T) {
+	k := newEmbeddedLoopKit(t)
+	values := k.produceNumberedLetters(3)
+	metadata, err := k.adm.Metadata(k.Ctx(), k.letters)
+	require.NoError(t, err)
+	id := metadata.Topics[k.letters].ID
+	released := `{"version":1,"topic_id":"` + base64.RawURLEncoding.EncodeToString(id[:]) + `","offset":2}`
+	name := "ktxn-replay-" + k.letters
+	k.createTopic(name, map[string]*string{"cleanup.policy": new("compact")})
+	k.produce(&kgo.Record{Topic: name, Key: []byte("0"), Value: []byte(released)})
+
+	k.replay(exitOK)
+	require.Equal(t, values[2:], k.replayedValues())
 }

@@ -124,6 +124,21 @@ func TestFormatOfRecordsStays(t *testing.T) {
 	}
 }
 
+// Release c6012ed3 writes these bytes when group g has verified a partition up to offset 10.
+func TestFormatOfVerifiedOffsetsStays(t *testing.T) {
+	released := fromHex(t, "01 02 00 01"+ // format, flags, covers, groups
+		"0c 00 766572696669656431 00 67 00 01"+ // "\x00verified1\x00g", generation, partitions
+		topic7+"03 0a 00 00") // partition, floor, finished, ranges
+	r, err := claimlog.Decode(released)
+	require.NoError(t, err)
+	v := claimlog.NewView(0, 0)
+	v.Record(0, -1, r)
+	offset, ok := v.Verified("g", part)
+	require.True(t, ok)
+	require.Equal(t, int64(10), offset)
+	require.Equal(t, released, claimlog.VerifiedRecord("g", 0, map[claimlog.Partition]int64{part: 10}).Encode())
+}
+
 func TestDecodeRejectsMalformedRecords(t *testing.T) {
 	for name, text := range notRecords {
 		_, err := claimlog.Decode(fromHex(t, text))

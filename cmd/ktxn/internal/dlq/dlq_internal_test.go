@@ -23,6 +23,38 @@ func letterWith(headers ...string) Letter {
 	return Parse(r)
 }
 
+// A loop of release eb42de2 writes these headers. Later releases add the group and the timestamp.
+func TestReleasedDeadLetterIsRestored(t *testing.T) {
+	headers := []string{
+		"trace=1", "__connect.errors.topic=orders", "__connect.errors.partition=2", "__connect.errors.offset=7",
+		"__connect.errors.connector.name=billing", "__connect.errors.task.id=0", "__connect.errors.stage=TASK_PUT",
+		"__connect.errors.exception.message=no such customer", "__connect.errors.exception.stacktrace=goroutine 1",
+	}
+	l := letterWith(headers...)
+	require.True(t, l.IsDeadLetter())
+	require.Equal(t, []any{"orders", int32(2), int64(7)}, []any{l.SourceTopic, l.SourcePartition, l.SourceOffset})
+	require.Equal(t, "billing", l.Connector())
+	require.Equal(t, "no such customer", l.Cause())
+	restored := l.Restore(Route{Topic: "orders"}, true)
+	require.Equal(t, "1", lastValue(restored.Headers, "trace"))
+	for _, h := range restored.Headers {
+		require.NotContains(t, h.Key, "__connect.errors.")
+	}
+
+	l = letterWith(append(headers, "__ktxn.errors.group=billing", "__ktxn.errors.timestamp=1767225600000")...)
+	require.Equal(t, "billing", l.Group)
+	require.Equal(t, int64(1767225600000), l.Restore(Route{Topic: "orders"}, true).Timestamp.UnixMilli())
+}
+
+// Release 7562c095 writes these headers when it sends a record again for the second time.
+func TestReleasedCopyNamesItsEarlierCopies(t *testing.T) {
+	r := letterWith("__ktxn.replay.earlier=1:50:blue", "__ktxn.replay.earlier=1:60:green:eu", "__ktxn.replay=1:orders:cbf43926:red").Record
+	r.Topic, r.Offset, r.Key, r.Value = "orders", 70, []byte("123"), []byte("456789")
+	c := parseCopy(r)
+	require.NotNil(t, c)
+	require.Equal(t, []delivery{{50, "blue"}, {60, "green:eu"}, {70, "red"}}, c.history)
+}
+
 func TestParseReadsSpringsLatestFailure(t *testing.T) {
 	for _, p := range []string{"kafka_dlt-", "kafka_"} {
 		l := letterWith("trace=1", "springDeserializerExceptionKey=", p+"original-topic=earlier", p+"original-partition=\x00\x00\x00\x09",
