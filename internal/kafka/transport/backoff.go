@@ -69,6 +69,11 @@ const (
 )
 
 // waitAfter returns the backoff after the nth consecutive failure with code.
+//
+// After CONCURRENT_TRANSACTIONS, the first three retries are immediate. The backoff then starts at
+// 1 ms and doubles up to kgo.ConcurrentTransactionsBackoff, with 20% jitter. InitProducerID waits
+// that maximum from the start. All other retries use kgo.RetryBackoffFn, capped at 50 ms for the
+// first retry and 1 s afterward.
 func (c *Client) waitAfter(key, code int16, n int) time.Duration {
 	if code != codeConcurrentTransactions {
 		return c.backoff(n)

@@ -14,6 +14,11 @@ import (
 // fetchWatch tells when a health check would find nothing new. A check lists every partition three times,
 // which on 1,000 partitions adds up to 3 GB a day.
 //
+// A member looks up its topics and the end offsets of its partitions every sources.CheckInterval. While it has
+// read all of them to the end and the fetch responses stay empty, it checks only every idleCheckInterval. Any
+// record, error, open transaction or missing response restores the short interval. A member without partitions,
+// or with a kgo.FetchMaxWait above maxSilence, saves less or nothing.
+//
 // In a fetch session (KIP-227), a response includes a partition only if it has records, an error, or a new
 // high watermark or log start. So while every leader keeps returning empty responses, the cluster is
 // reachable and the results of the last check still hold. kgo shows neither empty responses nor retriable
