@@ -1,4 +1,4 @@
-// Command mutants breaks each rule that package mutant lists in turn, and fails unless the rule's test does.
+// Command mutants breaks each rule that package mutant lists, and fails unless the rule's test does.
 //
 //	go run ./internal/testkit/mutant/cmd/mutants [-v] [regexp]
 //
@@ -16,7 +16,12 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime"
+	"slices"
+	"sync/atomic"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/testkit/mutant"
 )
@@ -43,31 +48,42 @@ func run(ctx context.Context, args []string, isVerbose bool) error {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	tried, missed := 0, 0
-	for _, m := range mutant.All() {
-		if !pattern.MatchString(m.Name) {
-			continue
-		}
-		tried++
-		began := time.Now()
-		output, err := test(ctx, m, dir)
-		if err != nil {
-			missed++
-			fmt.Printf("FAIL    %s: %v\n", m.Name, err)
-		} else {
-			fmt.Printf("killed  %s by %s (%.0f s)\n", m.Name, m.Test, time.Since(began).Seconds())
-		}
-		if err != nil || isVerbose {
-			fmt.Printf("%s\n", output)
-		}
-	}
-	switch {
-	case tried == 0:
+	selected := slices.DeleteFunc(mutant.All(), func(m mutant.Mutant) bool { return !pattern.MatchString(m.Name) })
+	if len(selected) == 0 {
 		return fmt.Errorf("no mutant matches %q", pattern)
-	case missed > 0:
-		return fmt.Errorf("%d of %d mutants were not killed", missed, tried)
 	}
+	var missed atomic.Int64
+	var running errgroup.Group
+	running.SetLimit(runtime.GOMAXPROCS(0)) // most of the time goes to compiling and linking one package, on one core
+	for _, m := range selected {
+		running.Go(func() error {
+			if !testAndReport(ctx, m, dir, isVerbose) {
+				missed.Add(1)
+			}
+			return nil
+		})
+	}
+	_ = running.Wait() // none returns an error
+	if missed.Load() > 0 {
+		return fmt.Errorf("%d of %d mutants were not killed", missed.Load(), len(selected))
+	}
+	fmt.Printf("all %d mutants were killed\n", len(selected))
 	return nil
+}
+
+// testAndReport prints a mutant's result in one write, so that concurrent results do not mix.
+func testAndReport(ctx context.Context, m mutant.Mutant, dir string, isVerbose bool) (isKilled bool) {
+	began := time.Now()
+	output, err := test(ctx, m, dir)
+	if err != nil {
+		fmt.Printf("FAIL    %s: %v\n%s\n", m.Name, err, output)
+		return false
+	}
+	if !isVerbose {
+		output = nil
+	}
+	fmt.Printf("killed  %s by %s (%.0f s)\n%s", m.Name, m.Test, time.Since(began).Seconds(), output)
+	return true
 }
 
 // test returns an error unless a test has run and failed.
