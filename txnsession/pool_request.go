@@ -20,7 +20,8 @@ import (
 // The session's own calls, such as SendOffsets, have no handle. They return their error to the caller, so they can
 // reject a failed request's context without losing anything in silence.
 
-// poolRequest is one call of Do or Prepare; this file calls both Do. A call of Acquire is no request, because it returns no context that could carry one.
+// poolRequest is one call of Do or Prepare; this file calls both Do. A call of Acquire is no request,
+// because it returns no context that could carry one.
 type poolRequest struct {
 	session   *Session
 	parent    *poolRequest // the earlier request of this session whose context was passed to Do, or nil
