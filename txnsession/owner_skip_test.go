@@ -116,6 +116,7 @@ func TestSessionContinuesAtASkippedEpoch(t *testing.T) {
 	}
 	t.Run("embedded", func(t *testing.T) { onKafka400(t, test) })
 	t.Run("real", func(t *testing.T) {
+		kafkatest.Needs(t, kafkatest.AbortMaySkipEpoch)
 		if kafkatest.Version() != "4.0.0" {
 			t.Skip("needs Kafka 4.0.0: set KTXN_KAFKA_VERSION=4.0.0")
 		}

@@ -104,12 +104,12 @@ func TestScriptRunsEverySkippedCaseOrFails(t *testing.T) {
 	require.NoError(t, os.WriteFile(skipped, []byte(caseA+"state TestB\n"), 0o600))
 
 	t.Setenv("EVENTS", startsA+startsB)
-	out, code := script(t, "-skipped="+skipped)
+	out, code := script(t, "-only="+skipped)
 	require.Zero(t, code, out)
 	require.Contains(t, out, "1h github.com/ktxn/ktxn/state github.com/ktxn/ktxn/e2e\n", "only their packages")
 
 	t.Setenv("EVENTS", startsB)
-	out, code = script(t, "-skipped="+skipped)
+	out, code = script(t, "-only="+skipped)
 	require.Equal(t, 1, code, out)
 	require.Contains(t, out, "\n"+caseA+"These cases have not run")
 }

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"os"
 	"testing"
+
+	"github.com/ktxn/ktxn/internal/testkit/tier"
 )
 
 // versionEnv is the environment variable that chooses the release of [Latest].
@@ -70,6 +72,7 @@ func (s Spec) Has(f Feature) bool {
 // cluster starts, and not for embedded clusters.
 func Needs(tb testing.TB, features ...Feature) {
 	tb.Helper()
+	tier.AsksForKafka(tb)
 	spec := Latest()
 	if _, err := (Spec{Version: spec.Version}).check(); err != nil {
 		tb.Fatalf("%s: %v", versionEnv, err)

@@ -24,6 +24,7 @@ const provideTime = 8 * time.Minute
 // See [Require] for when the test is skipped.
 func Shared(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
+	tier.AsksForKafka(tb)
 	if spec == Latest() {
 		tier.NeedsTheNode(tb)
 	} else {
@@ -45,6 +46,7 @@ func Shared(tb testing.TB, spec Spec) *Cluster {
 // behind parallel tests that wait in the queue, and those would wait for this cluster to end.
 func Own(tb testing.TB, spec Spec) *Cluster {
 	tb.Helper()
+	tier.AsksForKafka(tb)
 	tier.NeedsOwnServer(tb)
 	spec = requireSpec(tb, spec)
 	ctx, cancel := untilTooLate(tb)
@@ -76,6 +78,7 @@ func Own(tb testing.TB, spec Spec) *Cluster {
 // both also skip a test whose Spec names another release, or needs a feature that the chosen one lacks.
 func Require(tb testing.TB) {
 	tb.Helper()
+	tier.AsksForKafka(tb)
 	tier.NeedsOwnServer(tb)
 	requireTools(tb)
 }

@@ -13,14 +13,23 @@ import (
 const (
 	// notesEnv is where the Standard tier notes the cases that it skips for lack of a shared server.
 	notesEnv = "KTXN_SKIPPED"
-	// onlyEnv selects the Skipped tier, and has the cases to run.
+	// kafkaEnv is where any tier notes the test functions that ask for a real Kafka.
+	kafkaEnv = "KTXN_KAFKA_TESTS"
+	// onlyEnv has the only cases to run. It selects the Skipped tier, unless the tier is All.
 	onlyEnv = "KTXN_ONLY"
 )
 
-// noteCase appends a line in one write, because the tests of all packages share the file.
-func noteCase(tb testing.TB) {
+// AsksForKafka notes the test's function as one to repeat on other Kafka releases. It notes no subtest, because
+// their names and their number depend on the release. Call it before anything that may skip the test.
+func AsksForKafka(tb testing.TB) {
 	tb.Helper()
-	path := os.Getenv(notesEnv)
+	function, _, _ := strings.Cut(tb.Name(), "/")
+	note(tb, os.Getenv(kafkaEnv), function)
+}
+
+// note appends a line in one write, because the tests of all packages share the file. path may be empty.
+func note(tb testing.TB, path, name string) {
+	tb.Helper()
 	if path == "" {
 		return
 	}
@@ -29,12 +38,12 @@ func noteCase(tb testing.TB) {
 		tb.Fatal(err)
 	}
 	defer notes.Close()
-	if _, err := fmt.Fprintln(notes, thisPackage(), tb.Name()); err != nil {
+	if _, err := fmt.Fprintln(notes, thisPackage(), name); err != nil {
 		tb.Fatal(err)
 	}
 }
 
-// runOnlyNotedCases sets -run in the Skipped tier. The flag is not passed by ./test, because the names of all
+// runOnlyNotedCases sets -run to the cases in onlyEnv. The flag is not passed by ./test, because the names of all
 // packages are too long for one argument.
 func runOnlyNotedCases() {
 	path, run := os.Getenv(onlyEnv), flag.Lookup("test.run").Value

@@ -3,11 +3,13 @@
 //	tier      command               servers                    long tests  seeds    embedded fault tables
 //	Short     ./test -short         none                       no          a tenth  a sample
 //	Standard  ./test                one Kafka node, for a few  yes         all      complete
-//	Skipped   ./test -skipped=FILE  those that tests share     yes         all      complete
+//	Skipped   ./test -only=FILE     those that tests share     yes         all      complete
 //	All       ./test -all           also a test's own          yes         all      complete
 //
 // Skipped runs only the cases that Standard has skipped for lack of a shared server, so that .ci/run runs no case
 // twice. Plain go test is Standard, unless it has -short or KTXN_TIER is "all".
+//
+// All can be limited to noted cases too. .ci/nightly does that on other Kafka releases: see [AsksForKafka].
 //
 // A test that -run names runs with all of its cases, whatever the tier. Only -short still starts no server.
 //
@@ -48,7 +50,7 @@ func current() rules {
 	switch name := os.Getenv(env); {
 	case testing.Short():
 		return rules{servers: noServer, isSample: !isNamed}
-	case os.Getenv(onlyEnv) != "":
+	case os.Getenv(onlyEnv) != "" && name != "all":
 		return rules{servers: sharedServers}
 	case isNamed, name == "all":
 		return rules{servers: allServers}
@@ -80,7 +82,7 @@ func NeedsSharedServer(tb testing.TB) {
 		tb.Skip("waits long for a server: run ./test -all, or name the test with -run")
 	}
 	if servers == oneNode {
-		noteCase(tb)
+		note(tb, os.Getenv(notesEnv), tb.Name())
 		tb.Skip("needs a shared server: run .ci/run test, or name the test with -run")
 	}
 }

@@ -78,6 +78,7 @@ func TestWhatEachTierRuns(t *testing.T) {
 		"standard":     {"", "", "false", "", "run,skip,skip,skip,skip", shared, 200, 70, "Mine"},
 		"skipped":      {"", "file", "false", "Test", "run,run,run,skip,skip", "", 200, 70, "Mine"},
 		"all":          {"all", "", "false", "", "run,run,run,run,run", "", 200, 70, "Mine"},
+		"all, noted":   {"all", "file", "false", "Test", "run,run,run,run,run", "", 200, 70, "Mine"},
 		"named":        {"", "", "false", "Test", "run,run,run,run,run", "", 200, 70, "Mine"},
 		"named, short": {"", "", "true", "Test", "skip,skip,skip,skip,skip", "", 200, 70, "Mine"},
 	} {
@@ -113,6 +114,15 @@ func TestSkippedTierRunsExactlyTheNotedCasesOfItsPackage(t *testing.T) {
 	setFlag(t, "test.run", "TestChild") // as a test that starts its own binary does
 	runOnlyNotedCases()
 	require.Equal(t, "TestChild", flag.Lookup("test.run").Value.String())
+}
+
+func TestFunctionThatAsksForKafkaIsNotedWithoutItsSubtests(t *testing.T) {
+	notes := filepath.Join(t.TempDir(), "kafka")
+	t.Setenv(kafkaEnv, notes)
+	require.Equal(t, "run", resultOf(t, AsksForKafka, "TestA/kafka_4.4.0/commit"))
+	noted, err := os.ReadFile(notes)
+	require.NoError(t, err)
+	require.Equal(t, here+" TestA\n", string(noted))
 }
 
 func TestUnknownTierRunsNothing(t *testing.T) {
