@@ -46,14 +46,25 @@ jobs:
           cache: maven
       - run: .ci/run
 
-  nightly:
+  groups:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
     runs-on: ubuntu-latest
-    timeout-minutes: 180
+    timeout-minutes: 5
+    outputs:
+      names: ${{ steps.list.outputs.names }}
+    steps:
+      - *checkout
+      - id: list
+        run: echo "names=$(.ci/nightly -list | jq -Rnc '[inputs]')" >>"$GITHUB_OUTPUT"
+
+  nightly:
+    needs: groups
+    runs-on: ubuntu-latest
+    timeout-minutes: 150 # a group takes up to an hour on a fast processor, and twice as long on a slow one
     strategy:
       fail-fast: false
       matrix:
-        group: [audit, all, coverage, load, jitter, random, fuzz, torture, once, recipes, aging, mutants, databases, mysql, kafka-2.8, kafka-3.3, kafka-4.0.0, kafka-4.0, kafka-4.2, kafka-4.3, franz-go]
+        group: ${{ fromJSON(needs.groups.outputs.names) }}
     steps:
       - *checkout
       - *go
