@@ -22,7 +22,6 @@ func TestPublishThroughNodeFaults(t *testing.T) {
 	frozen, err := torture.Publish(t.Context(), c, torture.Config{
 		Duration:   time.Second,
 		Schedule:   []torture.Fault{torture.ShortFreeze},
-		Freezes:    1,
 		Rest:       2 * time.Second,
 		FaultEvery: -1,
 		Seed:       seed,

@@ -23,7 +23,8 @@ func TestTorture(t *testing.T) {
 				kafkatest.Needs(t, kafkatest.TV2)
 			}
 			report, err := torture.Run(t.Context(), kafkatest.Own(t, spec), torture.Config{
-				Duration: 30 * time.Second, Freezes: 2, Kills: 1, Rest: 1500 * time.Millisecond, Seed: testkit.Seed(t), Log: t.Logf,
+				Duration: 30 * time.Second, Rest: 1500 * time.Millisecond, Seed: testkit.Seed(t), Log: t.Logf,
+				Schedule: []torture.Fault{torture.ShortFreeze, torture.ShortCut, torture.ShortFreeze, torture.Kill, torture.LongCut},
 			})
 			t.Log(report)
 			require.NoError(t, err)

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"math/rand/v2"
-	"slices"
 	"time"
 
 	"github.com/ktxn/ktxn/internal/wait"
@@ -23,25 +22,24 @@ const (
 	LongFreeze               // for 9 to 25 s
 	ShortCut                 // for less than the request timeout
 	LongCut                  // for more than the request timeout
+	LongestCut               // also for more than a Produce's timeout, and often until followers leave the ISR after 30 s
 	Kill                     // with a restart within 4 s
 )
 
-// disturb freezes, cuts off or kills one node after another until Duration is over and there
-// were enough of each. All nodes are running when it returns.
+// disturb freezes, cuts off or kills one node after another until Duration is over and the
+// whole schedule has happened. All nodes are running when it returns.
 //
 // Most freezes last a little longer than it takes to replace the node. When it wakes, the
 // sessions' requests are still in its sockets, and it responds to them from stale state.
 func (r *run) disturb(ctx context.Context) error {
 	end := time.Now().Add(r.cfg.Duration)
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 0))
-	freezes, kills, longCuts := 0, 0, 0
 	for i := 0; ; i++ {
 		if err := wait.SleepUnlessClosed(ctx, r.cfg.Rest, nil); err != nil {
 			return err
 		}
-		lacksLongCut := longCuts == 0 && slices.Contains(r.cfg.Schedule, LongCut)
-		hasEnoughFaults := freezes >= r.cfg.Freezes && kills >= r.cfg.Kills && !lacksLongCut
-		if time.Now().After(end) && hasEnoughFaults {
+		hadEachFault := i >= len(r.cfg.Schedule)
+		if hadEachFault && time.Now().After(end) {
 			return r.c.Unwedge(ctx)
 		}
 		var err error
@@ -49,16 +47,14 @@ func (r *run) disturb(ctx context.Context) error {
 		case ShortCut:
 			err = r.cut(ctx, rng.IntN(r.cfg.Sessions), between(rng, 500*time.Millisecond, 4*time.Second))
 		case LongCut:
-			longCuts++
-			err = r.cut(ctx, rng.IntN(r.cfg.Sessions), longCut(rng, longCuts))
+			err = r.cut(ctx, rng.IntN(r.cfg.Sessions), between(rng, requestTimeout+time.Second, requestTimeout+3*time.Second))
+		case LongestCut:
+			err = r.cut(ctx, rng.IntN(r.cfg.Sessions), between(rng, 2*requestTimeout+time.Second, 40*time.Second))
 		case Kill:
-			kills++
 			err = r.kill(ctx, 1+rng.IntN(r.c.Spec().Nodes), between(rng, 0, 4*time.Second))
 		case LongFreeze:
-			freezes++
 			err = r.freeze(ctx, rng.IntN(r.cfg.Sessions), between(rng, 9*time.Second, 25*time.Second))
 		case ShortFreeze:
-			freezes++
 			err = r.freeze(ctx, rng.IntN(r.cfg.Sessions), between(rng, 5*time.Second, 9*time.Second))
 		}
 		if err != nil {
@@ -85,15 +81,6 @@ func (r *run) freeze(ctx context.Context, session int, d time.Duration) error {
 		return err
 	}
 	return ended
-}
-
-// longCut returns the duration of the nth long cut. Every second one also outlasts the timeout
-// of a Produce, and often the 30 s after which the node's followers leave the ISR.
-func longCut(rng *rand.Rand, n int) time.Duration {
-	if n%2 == 0 {
-		return between(rng, 2*requestTimeout+time.Second, 40*time.Second)
-	}
-	return between(rng, requestTimeout+time.Second, requestTimeout+3*time.Second)
 }
 
 // cut cuts off the node that coordinates a session for a while. Unlike a frozen node it is not

@@ -45,6 +45,9 @@ func Publish(ctx context.Context, c *kafkatest.Cluster, cfg Config, rate int) (P
 		running.Wait()
 	}
 	err = r.execute(ctx, load, r.disturb, kgo.Dialer(r.net.Dial))
+	if err == nil {
+		err = r.checkFaults()
+	}
 	return r.summary(), err
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -20,14 +21,10 @@ import (
 // Config configures a run. Zero values mean the defaults.
 type Config struct {
 	// Duration is the time until the last transaction begins; default 3 minutes. The run is
-	// extended until Freezes and Kills are reached, a short and a long cut are over, and all
-	// nodes are up.
+	// extended until it has had each fault of Schedule, and all nodes are up.
 	Duration time.Duration
-	Freezes  int           // minimum number of freezes
-	Kills    int           // minimum number of kills
 	Rest     time.Duration // time with all nodes up before the next freeze, cut or kill; default 3 s
-	// Schedule is the order of the faults, which repeats. The default has every kind. It must have
-	// the kinds that Freezes and Kills require.
+	// Schedule is the order of the faults, which repeats. The default has every kind.
 	Schedule []Fault
 	// FaultEvery is the interval between network faults; default 200 ms. A negative value
 	// disables them.
@@ -50,7 +47,7 @@ func (c Config) withDefaults() Config {
 		c.Rest = 3 * time.Second
 	}
 	if len(c.Schedule) == 0 {
-		c.Schedule = []Fault{ShortFreeze, ShortCut, ShortFreeze, Kill, LongCut, LongFreeze}
+		c.Schedule = []Fault{ShortFreeze, ShortCut, ShortFreeze, Kill, LongCut, LongFreeze, Kill, LongestCut}
 	}
 	if c.FaultEvery == 0 {
 		c.FaultEvery = 200 * time.Millisecond
@@ -100,7 +97,7 @@ func Spec(transactionVersion int) kafkatest.Spec {
 
 // Run runs sessions on c, which must be started from [Spec], while it freezes, cuts off and kills
 // the nodes. The error wraps ErrViolated if a session reported a wrong result. Any other error
-// means that the run could not finish or lacked a kind of cut. The report is valid in both
+// means that the run could not finish or lacked a kind of fault. The report is valid in both
 // cases. Canceling ctx stops the run early.
 func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) {
 	cfg = cfg.withDefaults()
@@ -147,13 +144,27 @@ func Run(ctx context.Context, c *kafkatest.Cluster, cfg Config) (Report, error) 
 	if err == nil {
 		err = r.verify(ctx, workers)
 	}
-	if err == nil && (r.report.ShortCuts == 0 || r.report.LongCuts == 0) {
-		err = errors.New("the run proves nothing: it needs a short and a long cut of a node with clients")
+	if err == nil {
+		err = r.checkFaults()
 	}
 	if r.report.Violated > 0 {
 		err = errors.Join(fmt.Errorf("%w:\n%s", ErrViolated, strings.Join(r.report.Violations, "\n")), err)
 	}
 	return r.report, err
+}
+
+// checkFaults returns an error if a kind of fault has missed the clients. A freeze or a kill cannot miss them.
+func (r *run) checkFaults() error {
+	hasLongCut := slices.Contains(r.cfg.Schedule, LongCut) || slices.Contains(r.cfg.Schedule, LongestCut)
+	switch {
+	case slices.Contains(r.cfg.Schedule, ShortCut) && r.report.ShortCuts == 0:
+		return errors.New("the run proves nothing: it needs a short cut of a node with clients")
+	case hasLongCut && r.report.LongCuts == 0:
+		return errors.New("the run proves nothing: it needs a long cut of a node with clients")
+	case r.cfg.FaultEvery > 0 && r.report.Faults == 0:
+		return errors.New("the run proves nothing: the network has broken no request")
+	}
+	return nil
 }
 
 // ErrViolated means that a session reported a wrong result.
