@@ -52,8 +52,10 @@ func (f fault) killsDatabase() bool { return f.action == restartDatabase || f.ac
 // maxDelay covers a batch or two.
 const maxDelay = 60 * time.Millisecond
 
-// A run takes its faults from the start of these lists, and repeats them if it needs more. The first
-// ones are those that would cause duplicates without receipts and marks.
+// faultsThatRepeatWork is how many of the first workerFaults would cause duplicates without receipts and marks.
+const faultsThatRepeatWork = 2
+
+// A run takes its faults from the start of these lists, and repeats them if it needs more.
 var (
 	workerFaults = []fault{
 		{kill, orderRelay, afterKafkaCommit, false},

@@ -62,6 +62,4 @@ func prove(t *testing.T, kafka pipeline.Kafka, kind dbtest.Kind, cfg pipeline.Co
 	require.Equal(t, cfg.Faults, report.Counts[pipeline.Kills]+report.Counts[pipeline.Freezes])
 	require.Equal(t, cfg.BrokerRestarts, report.Counts[pipeline.BrokerRestarts])
 	require.Equal(t, cfg.DatabaseRestarts, report.Counts[pipeline.DatabaseRestarts])
-	require.Positive(t, report.Counts[pipeline.RecoveredRows], "no fault has needed a receipt")
-	require.Positive(t, report.Counts[pipeline.SkippedBatches], "no fault has needed a mark")
 }

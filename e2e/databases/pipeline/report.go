@@ -74,6 +74,10 @@ func (r *Report) verdict() error {
 		require(r.Late.Open >= r.Config.Late, "the late transaction was open for only %v", r.Late.Open)
 		require(r.Late.Arrival > 0, "the late transaction's record has not arrived")
 	}
+	if r.Config.Faults >= faultsThatRepeatWork {
+		require(r.Counts[RecoveredRows] > 0, "no fault has needed a receipt, so the run proves nothing")
+		require(r.Counts[SkippedBatches] > 0, "no fault has needed a mark, so the run proves nothing")
+	}
 	if r.Config.Released != "" {
 		for _, c := range []Counter{currentRelayCommits, currentMemberCommits, releasedRelayCommits, releasedMemberCommits} {
 			require(r.Counts[c] > 0, "there are no %s, so the run needs more faults", c)
