@@ -29,7 +29,13 @@ const (
 	cutOff fault = "cut off"
 )
 
-var faults = []fault{killed, frozen, cutOff}
+// disturbance is a fault and its length. A long one outlasts a lock, a group session and a request's timeout.
+type disturbance struct {
+	fault  fault
+	isLong bool
+}
+
+var disturbances = []disturbance{{killed, false}, {frozen, true}, {cutOff, false}, {frozen, false}, {cutOff, true}}
 
 // target is what a fault hits.
 type target interface {
@@ -37,31 +43,31 @@ type target interface {
 	begin(fault, *rand.Rand) (role, name string, end func(context.Context) error, _ error)
 }
 
-// disturb gives a target each fault in turn. Some last for longer than a lock, a group session and a request's timeout.
+// disturb gives a target each disturbance in turn.
 func (r *run) disturb(ctx context.Context, t target, stream uint64, until time.Time) error {
 	rnd := rand.New(rand.NewPCG(r.seed, stream))
 	between := func(least, most time.Duration) time.Duration {
 		return least + time.Duration(rnd.Int64N(int64(most-least)))
 	}
-	for turn := rnd.IntN(len(faults)); wait.Sleep(ctx, between(10*time.Second, 25*time.Second)); turn++ {
+	for turn := rnd.IntN(len(disturbances)); wait.Sleep(ctx, between(10*time.Second, 25*time.Second)); turn++ {
 		if time.Now().After(until) {
 			return nil
 		}
-		f := faults[turn%len(faults)]
+		d := disturbances[turn%len(disturbances)]
 		lasts := between(time.Second, 8*time.Second)
-		if isLong := rnd.IntN(3) == 0; isLong && f != killed {
+		if d.isLong {
 			lasts = between(32*time.Second, 50*time.Second)
 		}
-		role, name, end, err := t.begin(f, rnd)
+		role, name, end, err := t.begin(d.fault, rnd)
 		if err != nil {
 			return err
 		}
-		log.Printf("%s %s is %s for %v", role, name, f, lasts.Round(time.Second))
+		log.Printf("%s %s is %s for %v", role, name, d.fault, lasts.Round(time.Second))
 		wait.Sleep(ctx, lasts)
 		if err := end(ctx); err != nil {
 			return err
 		}
-		r.faults.add(role, f)
+		r.faults.add(role, d)
 	}
 	return context.Cause(ctx)
 }
@@ -92,15 +98,20 @@ type tally struct {
 	counts map[string]int
 }
 
-func describe(role string, f fault) string { return role + " " + string(f) }
+func describe(role string, d disturbance) string {
+	if d.isLong {
+		return fmt.Sprintf("%s %s for long", role, d.fault)
+	}
+	return fmt.Sprintf("%s %s", role, d.fault)
+}
 
-func (t *tally) add(role string, f fault) {
+func (t *tally) add(role string, d disturbance) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.counts == nil {
 		t.counts = make(map[string]int)
 	}
-	t.counts[describe(role, f)]++
+	t.counts[describe(role, d)]++
 }
 
 // String and check are called after the faults have ended.
@@ -112,9 +123,9 @@ func (t *tally) check(hasCommitter bool) error {
 		roles = append(roles, committer)
 	}
 	for _, role := range roles {
-		for _, f := range faults {
-			if t.counts[describe(role, f)] == 0 {
-				return fmt.Errorf("no %s was %s; raise -duration", role, f)
+		for _, d := range disturbances {
+			if t.counts[describe(role, d)] == 0 {
+				return fmt.Errorf("the run had no %s; raise -duration", describe(role, d))
 			}
 		}
 	}

@@ -60,7 +60,7 @@ type run struct {
 func main() {
 	var r run
 	flag.StringVar(&r.name, "recipe", "", "shareworker, consumergroup, sharehandoff or writercommitter")
-	flag.DurationVar(&r.duration, "duration", 5*time.Minute, "how long the faults continue; each kind needs about 3m")
+	flag.DurationVar(&r.duration, "duration", 5*time.Minute, "how long the faults continue; one of each kind takes about 4m")
 	flag.Uint64Var(&r.seed, "seed", rand.Uint64(), "the seed of the faults' order and lengths")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
