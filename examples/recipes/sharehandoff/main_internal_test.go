@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
@@ -44,17 +43,7 @@ func TestEachOrderIsBilledOnceIf(t *testing.T) {
 	recipetest.CheckHandler(t, newRecipe)
 }
 
-func TestWorkerExitsIfItsClaimLogIsDeleted(t *testing.T) {
-	recipetest.Play(t, newRecipe, func(s *recipetest.Scene) {
-		w := s.StartBusy()
-		_, err := kadm.NewClient(s.Client()).DeleteTopic(s.T.Context(), "ktxn-claims")
-		require.NoError(s.T, err)
-		s.Order(1)
-		bubble.Pass(recipetest.Moment)
-		require.True(s.T, w.HasExited())
-		require.ErrorIs(s.T, w.Stop(), shareconsumer.ErrClaimLogLost)
-	})
-}
+func TestWorkerExitsIfItsClaimLogIsDeleted(t *testing.T) { recipetest.CheckLostClaimLog(t, newRecipe) }
 
 func TestEachOrderIsBilledOnceIfTheStoreIsDownForAnHour(t *testing.T) {
 	dir := t.TempDir()

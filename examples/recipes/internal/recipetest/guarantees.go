@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -17,6 +18,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/outage"
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -117,6 +119,20 @@ func CheckGuarantees(t *testing.T, newRecipe func(*testing.T) Recipe) {
 		"worker is stopped":         stopsCleanly,
 		"worker is stopped offline": stopsDuringAnOutage,
 		"name is taken over":        exitsAfterATakeover,
+	})
+}
+
+// CheckLostClaimLog tests that a share worker exits if its claim log is deleted.
+func CheckLostClaimLog(t *testing.T, newRecipe func(*testing.T) Recipe) {
+	t.Helper()
+	Play(t, newRecipe, func(s *Scene) {
+		w := s.StartBusy()
+		_, err := kadm.NewClient(s.Client()).DeleteTopic(s.T.Context(), "ktxn-claims")
+		require.NoError(s.T, err)
+		s.Order(1)
+		bubble.Pass(Moment)
+		require.True(s.T, w.HasExited())
+		require.ErrorIs(s.T, w.Stop(), shareconsumer.ErrClaimLogLost)
 	})
 }
 
