@@ -62,10 +62,23 @@ func TestOnlyAnInnoDBTableUndoesAFailedRecord(t *testing.T) {
 			onMySQL(t, func(k *kit) {
 				k.exec("ALTER TABLE effects ENGINE = " + engine)
 				_, err := txnlooptest.Call(k.Context(), k.handler(failing(errBad, 0)), records(0)...)
+				if engine == "MyISAM" && k.enforcesGTIDConsistency() {
+					require.ErrorIs(k, err, &mysql.MySQLError{Number: violatesGTIDConsistency})
+					require.Empty(k, k.effects())
+					return
+				}
 				require.ErrorIs(k, err, errBad)
 				k.call(apply, records(0)...)
 				require.Equal(k, want, k.effects())
 			})
 		})
 	}
+}
+
+const violatesGTIDConsistency = 1785
+
+// enforcesGTIDConsistency reports whether the server rejects a write to a MyISAM table in the inbox's transaction.
+// MySQL 9.6 does so by default.
+func (k *kit) enforcesGTIDConsistency() bool {
+	return k.d.Kind == dbtest.MySQL && k.ints("SELECT @@enforce_gtid_consistency = 'ON'")[0] == 1
 }
