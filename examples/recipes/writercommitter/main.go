@@ -23,8 +23,11 @@ import (
 )
 
 func runWriter(ctx context.Context, nc *netclient.Client, committer *txnsession.Committer, db store, name string) error {
-	if err := commitSaved(ctx, committer, db); err != nil { // Initialize would abort them
-		return err
+	for commitSaved(ctx, committer, db) != nil { // Initialize would abort them
+		if ctx.Err() != nil {
+			return nil
+		}
+		time.Sleep(time.Second)
 	}
 	pool, err := txnsession.NewPool(nc, name, 4, txnsession.TransactionTimeout(10*time.Minute))
 	if err != nil {
@@ -71,18 +74,13 @@ func writeBatch(ctx context.Context, pool *txnsession.Pool, db store, name strin
 
 func runCommitter(ctx context.Context, committer *txnsession.Committer, db store) {
 	for ctx.Err() == nil {
-		if err := commitSaved(ctx, committer, db); err != nil && ctx.Err() == nil {
-			slog.Warn("transactions are still pending", "err", err)
-		}
+		_ = commitSaved(ctx, committer, db) // it logs its error
 		time.Sleep(time.Second)
 	}
 }
 
 func commitSaved(ctx context.Context, committer *txnsession.Committer, db store) error {
 	pending, err := db.pending(ctx)
-	if err != nil {
-		return err
-	}
 	attempt, cancel := context.WithTimeout(ctx, 30*time.Second) // Commit retries until then
 	defer cancel()
 	for _, r := range committer.Commit(attempt, pending) {
@@ -92,6 +90,9 @@ func commitSaved(ctx context.Context, committer *txnsession.Committer, db store)
 		case txnsession.OutcomeUnknown, txnsession.NotTried: // stays pending
 			err = errors.Join(err, r.Err)
 		}
+	}
+	if err != nil && ctx.Err() == nil {
+		slog.Warn("transactions are still pending", "err", err)
 	}
 	return err
 }

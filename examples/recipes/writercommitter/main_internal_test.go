@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"modernc.org/sqlite"
 
 	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
@@ -74,17 +75,37 @@ func TestEachBatchIsWrittenOnceIfTheStoreIsDownForAnHour(t *testing.T) {
 	}
 }
 
+func withoutCommitter(t *testing.T) recipetest.Recipe {
+	recipe := newRecipe(t)
+	recipe.Commit = nil
+	return recipe
+}
+
 func TestRestartedWriterCommitsWhatWasSavedWithoutACommitter(t *testing.T) {
-	withoutCommitter := func(t *testing.T) recipetest.Recipe {
-		recipe := newRecipe(t)
-		recipe.Commit = nil
-		return recipe
-	}
 	recipetest.Play(t, withoutCommitter, func(s *recipetest.Scene) {
 		s.Order(3)
 		w := s.StartWorker("biller")
 		<-time.After(5 * time.Second)
 		require.NoError(s.T, w.Stop())
+		s.RequireBilledAfter(5*time.Second, s.StartWorker("biller"))
+	})
+}
+
+func TestWriterThatIsStoppedBeforeItCanCommitLeavesWhatWasSaved(t *testing.T) {
+	recipetest.Play(t, withoutCommitter, func(s *recipetest.Scene) {
+		s.Order(3)
+		w := s.StartWorker("biller")
+		<-time.After(5 * time.Second)
+		require.NoError(s.T, w.Stop())
+
+		commits := s.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
+		w = s.StartWorker("biller")
+		<-time.After(recipetest.Moment)
+		require.False(s.T, w.HasExited())
+		require.NoError(s.T, w.Stop())
+		require.Positive(s.T, commits.Hits())
+		commits.Remove()
+
 		s.RequireBilledAfter(5*time.Second, s.StartWorker("biller"))
 	})
 }

@@ -72,7 +72,10 @@ func TestBatchWhoseOutcomeIsLostIsFinishedByHand(t *testing.T) {
 		lost.Witness = txnsession.Witness{} // as after retention has deleted it
 		m.exec(`UPDATE batches SET txn = $1`, lost)
 		require.ErrorIs(t, m.commit(), txnsession.ErrOutcomeLost)
-		require.ErrorIs(t, m.runWriter("writer"), txnsession.ErrOutcomeLost)
+		insert(t, m.db, "writer", "milk")
+		require.NoError(t, m.runWriter("writer"))
+		e.RequireOpen() // the writer has not started
+		m.exec(`DELETE FROM batches WHERE lines = 'milk'`)
 
 		e.RequireCommitted("bills", "tea") // the check of the output
 		m.exec(`UPDATE batches SET txn = NULL, done = $1 WHERE txn = $2`, isFollowed, lost)

@@ -113,12 +113,13 @@ func CheckGuarantees(t *testing.T, newRecipe func(*testing.T) Recipe) {
 	check(t, newRecipe, map[string]func(*Scene){
 		"brokers are down for an hour from a write on":  func(s *Scene) { survivesBrokerOutage(s, kmsg.Produce) },
 		"brokers are down for an hour from a commit on": func(s *Scene) { survivesBrokerOutage(s, kmsg.EndTxn) },
-		"IDs expire":                survivesExpiredIDs,
-		"writes are rejected":       survivesRejectedWrites,
-		"worker is killed":          survivesAKill,
-		"worker is stopped":         stopsCleanly,
-		"worker is stopped offline": stopsDuringAnOutage,
-		"name is taken over":        exitsAfterATakeover,
+		"IDs expire":                       survivesExpiredIDs,
+		"writes are rejected":              survivesRejectedWrites,
+		"worker is killed":                 survivesAKill,
+		"worker restarts during an outage": startsDuringAnOutage,
+		"worker is stopped":                stopsCleanly,
+		"worker is stopped offline":        stopsDuringAnOutage,
+		"name is taken over":               exitsAfterATakeover,
 	})
 }
 
@@ -199,6 +200,17 @@ func survivesAKill(s *Scene) {
 	require.NoError(s.T, written.WaitHits(s.T.Context(), 2))
 	w.kill()
 	s.RequireBilledAfter(Moment, s.StartWorker("biller"))
+}
+
+// A worker that hands off its transactions finds one that is saved, and that nobody can commit yet.
+func startsDuringAnOutage(s *Scene) {
+	w := s.StartBusy()
+	s.SetService(func() error { <-time.After(time.Second); return nil }) // so that the input is written before the outage
+	s.Order(9)
+	outage.Brokers(s.T, s.Cluster, kmsg.EndTxn, Moment+outage.PastRetries)
+	bubble.Pass(Moment)
+	w.kill()
+	s.RequireBilledAfter(outage.PastRetries+2*Moment, s.StartWorker("biller"))
 }
 
 func stopsCleanly(s *Scene) {
