@@ -1,5 +1,5 @@
 // Package aging runs tables and views on a real Kafka whose segments and retention times are tiny, so that the broker
-// cleans their topics as often in twenty minutes as it otherwise would in months. Meanwhile the tables' loops restart,
+// cleans their topics as often in minutes as it otherwise would in months. Meanwhile the tables' loops restart,
 // and new views load. No process or node is killed: package once does that.
 //
 // The run checks that:
