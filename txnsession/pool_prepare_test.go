@@ -14,6 +14,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -28,6 +29,7 @@ func (k *kit) commitElsewhere(prepared txnsession.PreparedTxn) {
 func TestPoolPrepareLeavesTheCommitToAnotherProcess(t *testing.T) {
 	t.Parallel()
 	each(t, func(t *testing.T, k *kit) {
+		k.Needs(kafkatest.DescribeTransactions) // or the committer cannot identify the transaction
 		log := k.withLog()
 		p := k.pool(1)
 		for _, value := range []string{"a", "b"} { // the second waits until the ID is free
