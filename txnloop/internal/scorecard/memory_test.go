@@ -23,6 +23,10 @@ func TestLiveHeapStaysWithinTheDocumentedLimit(t *testing.T) {
 		{name: "large records", tenants: []tenant{{partitions: 100, records: 1800, size: 40_000, compresses: true, call: 100 * ms}}},
 		{name: "one key each", concurrency: 128, tenants: []tenant{{partitions: 100, records: 30_000, size: 2000, compresses: true, keys: oneKey, call: 300 * ms}}},
 		{name: "results behind gaps", concurrency: 256, tenants: []tenant{{partitions: 4, records: 160_000, size: 50, keys: sessions(1, 300), call: 100 * ms}}},
+		{
+			name: "results that outweigh their records", concurrency: 512, batchBytes: 512 << 10,
+			tenants: []tenant{{partitions: 8, records: 240_000, size: 20, keys: sessions(1, 300), call: 100 * ms}},
+		},
 	} {
 		t.Run(w.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
