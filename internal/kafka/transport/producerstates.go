@@ -42,18 +42,13 @@ func (c *Client) ProducerStates(ctx context.Context, producerIDs ...int64) ([]Pr
 		var failed error
 		for leader, partitions := range byLeader {
 			leaders.Go(func() {
-				for chunk := range slices.Chunk(partitions, producerStatesChunk) {
-					found, done, err := c.producerStatesAt(ctx, leader, chunk, producerIDs)
-					mu.Lock()
-					states = append(states, found...)
-					failed = errors.Join(failed, err)
-					for _, p := range done {
-						described[p] = true
-					}
-					mu.Unlock()
-					if err != nil {
-						return
-					}
+				found, done, err := c.producerStatesAt(ctx, leader, partitions, producerIDs)
+				mu.Lock()
+				defer mu.Unlock()
+				states = append(states, found...)
+				failed = errors.Join(failed, err)
+				for _, p := range done {
+					described[p] = true
 				}
 			})
 		}
@@ -95,26 +90,31 @@ func (c *Client) partitionsByLeader(ctx context.Context, skip map[item]bool) (ma
 	return byLeader, nil
 }
 
-// producerStatesAt sends one DescribeProducers. done lists the partitions that need no retry.
+// producerStatesAt describes the partitions of one leader. done lists those that need no retry.
+//
+// It stops at a request that fails, because each further one might have to time out. It continues after a
+// partition's error code, which says nothing about the other partitions.
 func (c *Client) producerStatesAt(ctx context.Context, leader int32, partitions []item, producerIDs []int64) (states []ProducerState, done []item, err error) {
-	res := c.lookup.Do(ctx, Call{
-		Target:   Node(leader),
-		SharedAs: fmt.Sprint("producers of ", partitions),
-		New:      func() kmsg.Request { return describeProducersRequest(partitions) },
-	})
-	if res.Err != nil {
-		return nil, nil, res.Err
-	}
-	for _, rt := range res.Resp.(*kmsg.DescribeProducersResponse).Topics {
-		for _, rp := range rt.Partitions {
-			if rp.ErrorCode != 0 && rp.ErrorCode != kerr.TopicAuthorizationFailed.Code {
-				err = kerr.ErrorForCode(rp.ErrorCode)
-				continue
-			}
-			done = append(done, item{rt.Topic, rp.Partition})
-			for i := range rp.ActiveProducers {
-				if slices.Contains(producerIDs, rp.ActiveProducers[i].ProducerID) {
-					states = append(states, ProducerState{rp.ActiveProducers[i], rt.Topic, rp.Partition, leader})
+	for chunk := range slices.Chunk(partitions, producerStatesChunk) {
+		res := c.lookup.Do(ctx, Call{
+			Target:   Node(leader),
+			SharedAs: fmt.Sprint("producers of ", chunk),
+			New:      func() kmsg.Request { return describeProducersRequest(chunk) },
+		})
+		if res.Err != nil {
+			return states, done, res.Err
+		}
+		for _, rt := range res.Resp.(*kmsg.DescribeProducersResponse).Topics {
+			for _, rp := range rt.Partitions {
+				if rp.ErrorCode != 0 && rp.ErrorCode != kerr.TopicAuthorizationFailed.Code {
+					err = kerr.ErrorForCode(rp.ErrorCode)
+					continue
+				}
+				done = append(done, item{rt.Topic, rp.Partition})
+				for i := range rp.ActiveProducers {
+					if slices.Contains(producerIDs, rp.ActiveProducers[i].ProducerID) {
+						states = append(states, ProducerState{rp.ActiveProducers[i], rt.Topic, rp.Partition, leader})
+					}
 				}
 			}
 		}
