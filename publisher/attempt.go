@@ -27,6 +27,7 @@ type attempt struct {
 	group        []*call
 	isScout      bool
 	tc           *transport.Client
+	preview      *writer.Preview
 	producerOpts []kgo.ProducerOpt
 	quarantine   *quarantine
 	scouts       *scouts
@@ -238,7 +239,7 @@ func (a *attempt) markStalled() (overdue []destination, reasons waitReasons) {
 	}
 	overdue = slices.Collect(maps.Keys(a.pending))
 	reasons, oldest := a.writer.Unwritten()
-	a.noteCausesLocked(reasons)
+	a.noteCausesLocked(overdue, reasons)
 	if !a.hasStalled {
 		a.hasStalled = true
 		a.avoided.add(a, slices.Collect(maps.Keys(reasons)))
@@ -251,13 +252,14 @@ func (a *attempt) markStalled() (overdue []destination, reasons waitReasons) {
 }
 
 // noteCausesLocked tells each call what it is waiting for. The attempt must still own the calls.
-func (a *attempt) noteCausesLocked(reasons waitReasons) {
+func (a *attempt) noteCausesLocked(overdue []destination, reasons waitReasons) {
 	isPending := func(d destination) bool { return a.pending[d] > 0 }
+	ofOthers := sharedStallCause(a.preview.Throttled(overdue))
 	for _, c := range a.group {
 		if slices.ContainsFunc(c.destinations, isPending) {
 			c.lastCause = newCause(reasons.ofCall(c.destinations))
 		} else {
-			c.lastCause = newCause(errSharedStall)
+			c.lastCause = newCause(ofOthers)
 		}
 	}
 }

@@ -16,7 +16,8 @@ import (
 // calls and stalls remember what has last held them up, and the call's error names the latest of those causes.
 //
 // A cause goes only to those whom it concerns. The error of another partition in the same transaction would send an
-// operator to the wrong topic, and could make the call's error match a code that its own records never got.
+// operator to the wrong topic, and could make the call's error match a code that its own records never got. A quota
+// concerns all calls of the transaction, because it applies to the client.
 
 // cause is what has held up a call or a partition, and when that was seen.
 type cause struct {
@@ -46,6 +47,14 @@ func sessionCause(err error) error {
 		return errors.New(e.Err.Error())
 	}
 	return nil
+}
+
+// sharedStallCause returns the cause for the calls whose own records are written. throttled may be nil.
+func sharedStallCause(throttled error) error {
+	if throttled == nil {
+		return errSharedStall
+	}
+	return fmt.Errorf("%w: %w", errSharedStall, throttled)
 }
 
 // commitCause returns the cause for the calls of a commit that has not ended. obstacle may be nil.

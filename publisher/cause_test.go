@@ -179,6 +179,26 @@ func TestErrorsNameAQuota(t *testing.T) {
 	})
 }
 
+// Each broker applies the quota separately, so the neighbor's own leader may not throttle at all.
+func TestNeighborOfAThrottledCallNamesTheQuota(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		require.NoError(k, k.cluster.MoveLeader("t", 1, 1))
+		require.NoError(k, k.cluster.MoveLeader("other", 0, 0))
+		pub := k.publisher()
+		k.Net.Inject(faultnet.Fault{
+			Key: int16(kmsg.Produce), Node: 1, Times: faultnet.Forever, Action: faultnet.Rewrite,
+			Edit: func(_ kmsg.Request, resp kmsg.Response) { resp.(*kmsg.ProduceResponse).ThrottleMillis = 30_000 },
+		})
+		require.NoError(k, pub.Publish(k.Ctx(), record(1, "starts the pause")))
+		var neighbor <-chan result
+		k.inOneGroup(pub, func() {
+			start(k.Within(time.Second), pub, record(1, ""))
+			neighbor = start(k.Within(100*time.Millisecond), pub, &kgo.Record{Topic: "other"})
+		})
+		k.requireCause([]error{(<-neighbor).err}, "another call's records have stalled the shared transaction: .* exceeds a quota")
+	})
+}
+
 func TestErrorOfAQueuedCallSaysSo(t *testing.T) {
 	inBubble(t, func(k *kit) {
 		pub := k.publisher()

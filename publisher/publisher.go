@@ -74,7 +74,7 @@ func New(nc *netclient.Client, prefix string, opts ...Opt) (*Publisher, error) {
 		timeout:    writerOpts.RecordTimeout,
 		drained:    make(chan struct{}),
 	}
-	p.runner = &runner{pool: pool, tc: tc, producerOpts: cfg.producerOpts, quarantine: p.quarantine, scouts: p.scouts}
+	p.runner = &runner{pool: pool, tc: tc, preview: p.preview, producerOpts: cfg.producerOpts, quarantine: p.quarantine, scouts: p.scouts}
 	p.queue = &queue{run: p.runner.runShared, maxRunning: limits.maxRunning}
 	return p, nil
 }

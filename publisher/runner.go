@@ -8,6 +8,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -15,6 +16,7 @@ import (
 type runner struct {
 	pool         *txnsession.Pool
 	tc           *transport.Client
+	preview      *writer.Preview
 	producerOpts []kgo.ProducerOpt
 	quarantine   *quarantine
 	scouts       *scouts
@@ -58,6 +60,7 @@ func (r *runner) newAttempt(group []*call, makeRoom func()) *attempt {
 	return &attempt{
 		group:        group,
 		tc:           r.tc,
+		preview:      r.preview,
 		producerOpts: r.producerOpts,
 		quarantine:   r.quarantine,
 		scouts:       r.scouts,
