@@ -341,7 +341,7 @@ func TestRetryForDiscardsOnlyPoisonRecordsAmongOutages(t *testing.T) {
 			}
 		}
 		db.isDown.Store(false)
-		for range 10 { // each poison record needs a good one after it
+		for end := s.sent + 10; s.sent < end || db.isPoison(s.sent-1); { // each poison record needs a good one after it
 			s.produce(1)
 			time.Sleep(10 * time.Second) // the bubble's clock
 		}
