@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -25,6 +26,9 @@ import (
 // before it sends EndTxn. For one that is given by its identity alone, the session accepts an outcome
 // only if the partitions prove it, as when DescribeProducers shows that a marker bumped the epoch.
 // Always reporting Unknown instead would keep a committer from rerunning its work.
+//
+// Most proofs also require that no other partition contradicts them, so they fail while any partition of the cluster
+// cannot be described. The exceptions are provesCommit and showsEmptyEpoch.
 
 // producerSearchLimit bounds the search of an outcomeProof, so that a broker that is down does not block it.
 const producerSearchLimit = 30 * time.Second
@@ -95,6 +99,8 @@ var (
 	errKeepsEpoch = errors.New("that may be a later transaction: the writer is a client from before transaction version 2, or has continued")
 	errNoBump     = errors.New("that may be a later transaction of a client from before transaction version 2: " +
 		"no partition shows otherwise, which needs the READ ACL on a topic of the transaction")
+	errIncomplete = errors.New("that may be a later transaction of a client from before transaction version 2, " +
+		"and not all partitions can be examined")
 )
 
 // outcomeProof looks in the partitions for proof that the transaction that the coordinator reports is the
@@ -125,7 +131,7 @@ func (o *outcomeProof) producerStates(ctx context.Context) ([]transport.Producer
 	if !o.isListed {
 		ctx, cancel := context.WithTimeout(ctx, producerSearchLimit)
 		defer cancel()
-		o.states, o.listErr = o.tc.ProducerStates(ctx, o.writer.ID, o.now.ID)
+		o.states, o.listErr = o.tc.ProducerStates(ctx, o.provesCommit, o.writer.ID, o.now.ID)
 		o.isListed = true
 	}
 	return o.states, o.listErr
@@ -147,24 +153,43 @@ func (o *outcomeProof) prove(ctx context.Context) error {
 	defer cancel()
 	states, listErr := o.producerStates(ctx)
 	use, readErr := o.useOfEpoch(ctx, states)
-	if ctx.Err() != nil {
-		use = epochUnclear
-	}
 	o.use = use
-	switch use {
-	case epochBumped:
+	incomplete := cmp.Or(listErr, context.Cause(ctx))
+	switch {
+	case use == epochKept && o.now != o.writer:
+		return errKeepsEpoch
+	case o.provesCommit(states):
 		return nil
-	case epochKept:
+	case incomplete != nil:
+		return fmt.Errorf("%w: %w", errIncomplete, incomplete)
+	case use == epochBumped:
+		return nil
+	case use == epochKept:
 		// An older client has ended it. Flink, for one, has only one transaction per epoch anyway.
-		if listErr == nil && o.now == o.writer && o.allHaveOneTransaction(ctx, states) {
+		if o.allHaveOneTransaction(ctx, states) {
 			return nil
 		}
 		return errKeepsEpoch
-	}
-	if cause := cmp.Or(listErr, context.Cause(ctx), readErr); cause != nil {
-		return fmt.Errorf("%w: %w", errNoBump, cause)
+	case readErr != nil:
+		return fmt.Errorf("%w: %w", errNoBump, readErr)
 	}
 	return errNoBump
+}
+
+// provesCommit reports whether one of the partitions shows that the reported commit has bumped the writer's epoch.
+// An older client's commit does not, so the other partitions are not needed.
+//
+// A marker in __consumer_offsets is not enough. That topic has no sequence numbers, so a commit of the next
+// epoch leaves the same state there.
+func (o *outcomeProof) provesCommit(states []transport.ProducerState) bool {
+	isCommitAtNextEpoch := o.verdict == Committed && o.now != o.writer
+	return isCommitAtNextEpoch && slices.ContainsFunc(states, func(p transport.ProducerState) bool {
+		isOpen := p.CurrentTxnStartOffset >= 0
+		awaitsMarker := isStateOf(p, o.writer) && isOpen
+		hasNextEpoch := p.ProducerID == o.writer.ID && p.ProducerEpoch == int32(o.writer.Epoch)+1
+		hasOnlyMarker := p.LastSequence < 0 && !isOpen && p.Topic != coordinator.OffsetsTopic
+		return awaitsMarker || hasNextEpoch && hasOnlyMarker
+	})
 }
 
 // allHaveOneTransaction reports whether hasOneTransaction holds in each partition in which the writer's epoch has records.

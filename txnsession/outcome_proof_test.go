@@ -147,9 +147,6 @@ func TestLaterAbortWithoutRecordsIsNotReported(t *testing.T) {
 func TestBareIdentityKeepsItsProvableOutcome(t *testing.T) {
 	t.Parallel()
 	eachTV2(t, func(t *testing.T, k *kit) {
-		bareOf := func(s *txnsession.Session) txnsession.PreparedTxn {
-			return txnsession.PreparedTxn{TransactionalID: s.TransactionalID(), ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch()}
-		}
 		old := k.olderClient("old").open(0)
 		s, _ := k.open("new", "first")
 		require.NoError(t, s.Commit(k.Ctx()))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 
@@ -27,46 +28,45 @@ type ProducerState struct {
 }
 
 // ProducerStates returns the state of the producers in every partition of the cluster that the user
-// may read. Concurrent calls share their requests. If some partitions cannot be described before ctx
-// is done, it returns an error along with the states in the others.
-func (c *Client) ProducerStates(ctx context.Context, producerIDs ...int64) ([]ProducerState, error) {
+// may read. Concurrent calls share their requests.
+//
+// It returns an error along with the states that it has found, unless it has described each partition that
+// existed when it began. It retries those that have a leader for a few seconds, or until isEnough returns true.
+func (c *Client) ProducerStates(ctx context.Context, isEnough func([]ProducerState) bool, producerIDs ...int64) ([]ProducerState, error) {
 	var states []ProducerState
-	described := make(map[item]bool)
+	var missing map[item]int32 // the leader of each partition that is not described yet
 	for attempt := 1; ; attempt++ {
-		byLeader, err := c.partitionsByLeader(ctx, described)
+		leaders, err := c.allLeaders(ctx)
 		if err != nil {
 			return states, err
 		}
-		var mu sync.Mutex
-		var leaders sync.WaitGroup
-		var failed error
-		for leader, partitions := range byLeader {
-			leaders.Go(func() {
-				found, done, err := c.producerStatesAt(ctx, leader, partitions, producerIDs)
-				mu.Lock()
-				defer mu.Unlock()
-				states = append(states, found...)
-				failed = errors.Join(failed, err)
-				for _, p := range done {
-					described[p] = true
-				}
+		if attempt > 1 { // on a cluster that keeps creating topics, the search would never be complete
+			maps.DeleteFunc(leaders, func(p item, _ int32) bool {
+				_, isMissing := missing[p]
+				return !isMissing
 			})
 		}
-		leaders.Wait()
-		if failed == nil || attempt == producerStatesAttempts {
-			return states, failed
+		missing = leaders
+		found, done, err := c.producerStatesAtAll(ctx, missing, producerIDs)
+		states = append(states, found...)
+		for _, p := range done {
+			delete(missing, p)
 		}
-		if err := wait.SleepUnlessClosed(ctx, c.backoff(attempt), c.Done()); err != nil {
-			return states, failed
+		mayFindMore := slices.ContainsFunc(slices.Collect(maps.Values(missing)), func(leader int32) bool { return leader >= 0 })
+		if !mayFindMore || attempt == producerStatesAttempts || isEnough(states) {
+			return states, err
+		}
+		if wait.SleepUnlessClosed(ctx, c.backoff(attempt), c.Done()) != nil {
+			return states, err
 		}
 	}
 }
 
-// producerStatesAttempts lets a search follow leaders that move.
-const producerStatesAttempts = 3
+// producerStatesAttempts lets a search follow leaders that move, and wait for a broker to create a new topic's logs.
+const producerStatesAttempts = 6
 
-// partitionsByLeader returns the partitions of all topics that have a leader, except for those in skip.
-func (c *Client) partitionsByLeader(ctx context.Context, skip map[item]bool) (map[int32][]item, error) {
+// allLeaders returns the leader of each partition of the cluster, or -1 if it has none.
+func (c *Client) allLeaders(ctx context.Context) (map[item]int32, error) {
 	res := c.lookup.Do(ctx, Call{
 		Target:   AnyNode(),
 		SharedAs: "all topics",
@@ -76,18 +76,35 @@ func (c *Client) partitionsByLeader(ctx context.Context, skip map[item]bool) (ma
 	if res.Err != nil {
 		return nil, res.Err
 	}
-	byLeader := make(map[int32][]item)
+	leaders := make(map[item]int32)
 	for _, rt := range res.Resp.(*kmsg.MetadataResponse).Topics {
 		for _, rp := range rt.Partitions {
-			if p := (item{Text(rt.Topic), rp.Partition}); rp.Leader >= 0 && !skip[p] {
-				byLeader[rp.Leader] = append(byLeader[rp.Leader], p)
-			}
+			leaders[item{Text(rt.Topic), rp.Partition}] = rp.Leader
 		}
 	}
-	for _, partitions := range byLeader { // so that concurrent calls form the same chunks
-		slices.SortFunc(partitions, item.compare)
+	return leaders, nil
+}
+
+// producerStatesAtAll calls producerStatesAt for all leaders at the same time.
+func (c *Client) producerStatesAtAll(ctx context.Context, leaders map[item]int32, producerIDs []int64) (states []ProducerState, done []item, failed error) {
+	byLeader := make(map[int32][]item)
+	for _, p := range slices.SortedFunc(maps.Keys(leaders), item.compare) { // so that concurrent calls form the same chunks
+		byLeader[leaders[p]] = append(byLeader[leaders[p]], p)
 	}
-	return byLeader, nil
+	var mu sync.Mutex
+	var running sync.WaitGroup
+	for leader, partitions := range byLeader {
+		running.Go(func() {
+			found, described, err := c.producerStatesAt(ctx, leader, partitions, producerIDs)
+			mu.Lock()
+			defer mu.Unlock()
+			states = append(states, found...)
+			done = append(done, described...)
+			failed = errors.Join(failed, err)
+		})
+	}
+	running.Wait()
+	return states, done, failed
 }
 
 // producerStatesAt describes the partitions of one leader. done lists those that need no retry.
@@ -95,6 +112,9 @@ func (c *Client) partitionsByLeader(ctx context.Context, skip map[item]bool) (ma
 // It stops at a request that fails, because each further one might have to time out. It continues after a
 // partition's error code, which says nothing about the other partitions.
 func (c *Client) producerStatesAt(ctx context.Context, leader int32, partitions []item, producerIDs []int64) (states []ProducerState, done []item, err error) {
+	if leader < 0 {
+		return nil, nil, partitionError(partitions[0], kerr.LeaderNotAvailable)
+	}
 	for chunk := range slices.Chunk(partitions, producerStatesChunk) {
 		res := c.lookup.Do(ctx, Call{
 			Target:   Node(leader),
@@ -107,7 +127,7 @@ func (c *Client) producerStatesAt(ctx context.Context, leader int32, partitions 
 		for _, rt := range res.Resp.(*kmsg.DescribeProducersResponse).Topics {
 			for _, rp := range rt.Partitions {
 				if rp.ErrorCode != 0 && rp.ErrorCode != kerr.TopicAuthorizationFailed.Code {
-					err = kerr.ErrorForCode(rp.ErrorCode)
+					err = partitionError(item{rt.Topic, rp.Partition}, kerr.ErrorForCode(rp.ErrorCode))
 					continue
 				}
 				done = append(done, item{rt.Topic, rp.Partition})
@@ -120,4 +140,8 @@ func (c *Client) producerStatesAt(ctx context.Context, leader int32, partitions 
 		}
 	}
 	return states, done, err
+}
+
+func partitionError(p item, err error) error {
+	return fmt.Errorf("partition %d of topic %q: %w", p.partition, p.name, err)
 }

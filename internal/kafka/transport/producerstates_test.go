@@ -1,6 +1,7 @@
 package transport_test
 
 import (
+	"fmt"
 	"testing"
 	"testing/synctest"
 
@@ -14,6 +15,8 @@ import (
 )
 
 const describeProducers = int16(kmsg.DescribeProducers)
+
+func never([]transport.ProducerState) bool { return false }
 
 // startWithLargeTopic returns a broker whose topic "a" takes five requests, before the one for "t".
 func startWithLargeTopic(t *testing.T) *env {
@@ -40,7 +43,7 @@ func TestSearchForAProducerContinuesBehindPartitionsThatFail(t *testing.T) {
 			}
 		}))
 
-		states, err := e.c.ProducerStates(within(t), producer.ProducerID)
+		states, err := e.c.ProducerStates(within(t), never, producer.ProducerID)
 		require.ErrorIs(t, err, kerr.NotLeaderForPartition)
 		require.Len(t, states, 3, "one in each partition of t")
 	})
@@ -52,7 +55,7 @@ func TestSearchForAProducerSendsNoFurtherPartitionsToALeaderThatFails(t *testing
 		firstPartitions := make(map[int32]bool)
 		e.fault(describeProducers, faultnet.CutBefore, times(faultnet.Forever))
 
-		_, err := e.c.ProducerStates(t.Context(), 7)
+		_, err := e.c.ProducerStates(t.Context(), never, 7)
 		require.Error(t, err)
 		for _, r := range e.nw.Log() {
 			if r.Key == describeProducers {
@@ -62,5 +65,26 @@ func TestSearchForAProducerSendsNoFurtherPartitionsToALeaderThatFails(t *testing
 			}
 		}
 		require.Equal(t, map[int32]bool{0: true}, firstPartitions)
+	})
+}
+
+func TestSearchForAProducerIgnoresTopicsThatAreCreatedMeanwhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := startWithLargeTopic(t)
+		listings := 0
+		e.fault(metadata, faultnet.Rewrite, times(faultnet.Forever), edit(func(req kmsg.Request, resp kmsg.Response) {
+			if req.(*kmsg.MetadataRequest).Topics != nil {
+				return
+			}
+			listings++
+			topics := &resp.(*kmsg.MetadataResponse).Topics
+			created := (*topics)[0]
+			created.Topic = new(fmt.Sprint("unknown to its leader ", listings))
+			*topics = append(*topics, created)
+		}))
+
+		_, err := e.c.ProducerStates(within(t), never, 7)
+		require.NoError(t, err)
+		require.Equal(t, 2, listings)
 	})
 }
