@@ -78,6 +78,26 @@ func TestLaterTimeoutIsNotReportedWhileTheFirstPartitionIsHidden(t *testing.T) {
 	})
 }
 
+// An older committer ends a transaction without a bump. The marker of the abort before it must not count as its own.
+func TestLaterCommitIsNotReportedWhileItsPartitionIsHidden(t *testing.T) {
+	eachWayToHide(t, func(k *kit, hide hideFunc) {
+		s, _ := k.open("id", "lost")
+		aborted := bareOf(s)
+		require.NoError(k, s.Abort(k.Ctx()))
+		k.AwaitMarkers()
+		require.NoError(k, s.Begin(k.Ctx()))
+		require.NoError(k, k.writer(s).write(1, "later"))
+		req := &kmsg.EndTxnRequest{TransactionalID: s.TransactionalID(), ProducerID: s.ProducerID(), ProducerEpoch: s.ProducerEpoch(), Commit: true}
+		ended, err := req.RequestWith(k.Ctx(), k.olderClient("committer"))
+		require.NoError(k, err)
+		require.Zero(k, ended.ErrorCode)
+		k.AwaitMarkers()
+
+		defer hide(1)()
+		k.requireVerdict(txnsession.Unknown, aborted)
+	})
+}
+
 func TestAbortIsProvenOnceTheHiddenPartitionIsBack(t *testing.T) {
 	eachWayToHide(t, func(k *kit, hide hideFunc) {
 		s, _ := k.open("id", "lost")
@@ -98,6 +118,7 @@ func TestCommitAndEmptyEpochAreProvenBesideAHiddenPartition(t *testing.T) {
 	eachWayToHide(t, func(k *kit, hide hideFunc) {
 		s, _ := k.open("id", "first")
 		committed := bareOf(s)
+		time.Sleep(time.Millisecond) // the bubble's clock
 		require.NoError(k, s.Commit(k.Ctx()))
 		k.AwaitMarkers()
 

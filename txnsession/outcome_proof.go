@@ -180,7 +180,7 @@ func (o *outcomeProof) prove(ctx context.Context) error {
 // An older client's commit does not, so the other partitions are not needed.
 //
 // A marker in __consumer_offsets is not enough. That topic has no sequence numbers, so a commit of the next
-// epoch leaves the same state there.
+// epoch leaves the same state there. Nor is a marker from before the reported transaction's start, which may be an abort.
 func (o *outcomeProof) provesCommit(states []transport.ProducerState) bool {
 	isCommitAtNextEpoch := o.verdict == Committed && o.now != o.writer
 	return isCommitAtNextEpoch && slices.ContainsFunc(states, func(p transport.ProducerState) bool {
@@ -188,7 +188,8 @@ func (o *outcomeProof) provesCommit(states []transport.ProducerState) bool {
 		awaitsMarker := isStateOf(p, o.writer) && isOpen
 		hasNextEpoch := p.ProducerID == o.writer.ID && p.ProducerEpoch == int32(o.writer.Epoch)+1
 		hasOnlyMarker := p.LastSequence < 0 && !isOpen && p.Topic != coordinator.OffsetsTopic
-		return awaitsMarker || hasNextEpoch && hasOnlyMarker
+		followsStart := p.LastTimestamp > o.startMillis
+		return awaitsMarker || hasNextEpoch && hasOnlyMarker && followsStart
 	})
 }
 
