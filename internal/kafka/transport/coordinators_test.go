@@ -400,7 +400,12 @@ func TestConfirmationQueriesFurtherBrokersOnlyIfTheFirstThreeFail(t *testing.T) 
 				}
 				require.NoError(t, e.c.Lane().Do(within(t), initCall("orders")).Err)
 				if c.failure != 0 {
-					e.fault(findCoord, c.failure, times(3), code(kerr.CoordinatorNotAvailable.Code))
+					// One of the first three queries can wait for kgo's metadata, so the third fault can hit a later one.
+					sparesCoordinator := func(f *faultnet.Fault) {
+						coordinator := e.cluster.CoordinatorFor("orders")
+						f.Match = func(r faultnet.Request) bool { return r.Node != coordinator }
+					}
+					e.fault(findCoord, c.failure, times(3), code(kerr.CoordinatorNotAvailable.Code), sparesCoordinator)
 				}
 				before, began := e.nw.Requests(findCoord), time.Now()
 				confirm()
