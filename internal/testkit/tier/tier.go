@@ -112,6 +112,9 @@ func NeedsNoRaceDetector(tb testing.TB) {
 	}
 }
 
+// HasJitter reports whether .ci/jitter runs the tests. Like the race detector, it schedules goroutines differently.
+func HasJitter() bool { return os.Getenv("KTXN_JITTER") != "" }
+
 // Seeds returns how many of a randomized test's seeds run.
 func Seeds(all uint64) uint64 {
 	if current().isSample {

@@ -65,4 +65,8 @@
 // group gets which records. Each metric therefore has a tolerance, and noisy workloads have a multiple of
 // it: see scores_test.go. After you add a workload or change flow control, check with -samples that each
 // range is well within its tolerance.
+//
+// The stored values hold only for Go's usual scheduling. Under .ci/jitter, a partition's pause loses the race
+// with kgo's next fetch more often, and a workload can fetch up to a third more. The workloads then still check
+// their output, but their values are not compared.
 package scorecard
