@@ -121,7 +121,7 @@ func (g *shareGroup) reportDelay() time.Duration {
 }
 
 // checkForgottenIsReported leaves out a member that closes right after the record's Poll, as a correct one may. So
-// may one that has acknowledged other records, as long as the record is locked.
+// may one that has acknowledged or rewound other records, as long as the record is locked.
 func (g *shareGroup) checkForgottenIsReported(d *delivery) {
 	m := d.member
 	if !d.isForgotten() || m.polls == d.poll {
@@ -132,7 +132,8 @@ func (g *shareGroup) checkForgottenIsReported(d *delivery) {
 			return
 		}
 		mayBeLockedAtClose := g.autoRenews || !m.closed.After(d.lockExpires)
-		mayBeInterruptedJob := mayBeLockedAtClose && slices.ContainsFunc(m.deliveries, (*delivery).wasAcknowledged)
+		hasHandledOthers := slices.ContainsFunc(m.deliveries, func(other *delivery) bool { return !other.isForgotten() })
+		mayBeInterruptedJob := mayBeLockedAtClose && hasHandledOthers
 		isReported := d.wasReported(closeReleaseMessage, d.polled) || d.wasReported(expiredMessage, d.polled) || m.hasLogged(renewedMessage)
 		if !isReported && !mayBeInterruptedJob {
 			g.Errorf("forgotten in silence, and closed: %v", d)
