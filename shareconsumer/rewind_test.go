@@ -137,7 +137,9 @@ func TestRewindLeavesToTheGroupWhatTheConsumerCannotReturn(t *testing.T) {
 				b := k.pollBatch(c, 1)
 				lose(k, c)
 				b.Rewind()
-				require.Empty(k, first(c.Poll(k.Within(0), 1)).Records)
+				for _, r := range first(c.Poll(k.Within(0), 1)).Records { // the fetch that Poll starts can finish in time
+					require.Greater(k, r.DeliveryCount(), int32(1), "only the group may return the record")
+				}
 				bubble.Pass(5 * time.Second) // marks are sent by then
 				isReleased := sent()[0] == int8(kgo.AckRelease)
 				require.NoError(k, c.Close(k.Ctx()))
