@@ -12,29 +12,45 @@ import (
 	"github.com/ktxn/ktxn/txnloop"
 )
 
-// The backlog takes many responses, and far exceeds the buffer.
+// A lost race between a pause and kgo's next fetch costs one part, which has about 1% of the records.
 func TestBacklogBesideALivePartitionIsFetchedOnce(t *testing.T) {
-	const backlogs = 30
-	serialAndConcurrent(t, []setup{cooperative}, backlogs+1, func(k *kit, concurrency txnloop.Opt) {
-		for partition := range int32(backlogs) {
-			for range 8 {
-				k.upload(partition, 50, nil)
-			}
-		}
-		var fetched fetchCounter
-		source := k.consumerGroup(kgo.WithHooks(&fetched), kgo.FetchMaxPartitionBytes(1500), kgo.FetchMaxBytes(8000))
-		p := k.process().run(source, txnloop.Each(func(context.Context, *txnloop.Tx, *kgo.Record) error {
-			k.pass(50 * time.Millisecond)
-			return nil
-		}), concurrency, txnloop.MaxBufferedBytes(300_000), txnloop.MaxRecords(20))
-		p.awaitPartitions(backlogs + 1)
-		k.pass(2 * time.Second)
-		k.requireIsolated(backlogs)
-		require.Less(k, fetched.records.Load()-p.Stats().Records, int64(3000), "it holds more than the buffer and a response for each broker")
-		k.pass(11 * time.Minute)
-		require.EqualValues(k, k.sent, p.Stats().Records)
-		require.InEpsilon(k, k.sent, fetched.records.Load(), 0.05)
+	serialAndConcurrent(t, []setup{cooperative}, manyBacklogs+1, func(k *kit, concurrency txnloop.Opt) {
+		fetched := k.workOffBacklogs(20*time.Millisecond, concurrency)
+		require.InEpsilon(k, k.sent, fetched, 0.03)
 	})
+}
+
+// A serial loop needs about four minutes for one part of each backlog. That is the wait at which partitions begin to give
+// up their fetched records for others, so it depends on chance how many are fetched again.
+func TestSlowBacklogDoesNotDelayALivePartition(t *testing.T) {
+	serialAndConcurrent(t, []setup{cooperative}, manyBacklogs+1, func(k *kit, concurrency txnloop.Opt) {
+		k.workOffBacklogs(50*time.Millisecond, concurrency)
+	})
+}
+
+const manyBacklogs = 30
+
+// workOffBacklogs runs a loop on backlogs that take many responses, and far exceed the buffer. It checks that the last
+// partition stays live, and that memory is limited. It returns how many records the loop has fetched.
+func (k *kit) workOffBacklogs(recordTime time.Duration, concurrency txnloop.Opt) int64 {
+	for partition := range int32(manyBacklogs) {
+		for range 8 {
+			k.upload(partition, 50, nil)
+		}
+	}
+	var fetched fetchCounter
+	source := k.consumerGroup(kgo.WithHooks(&fetched), kgo.FetchMaxPartitionBytes(1500), kgo.FetchMaxBytes(8000))
+	p := k.process().run(source, txnloop.Each(func(context.Context, *txnloop.Tx, *kgo.Record) error {
+		k.pass(recordTime)
+		return nil
+	}), concurrency, txnloop.MaxBufferedBytes(300_000), txnloop.MaxRecords(20))
+	p.awaitPartitions(manyBacklogs + 1)
+	k.pass(2 * time.Second)
+	k.requireIsolated(manyBacklogs)
+	require.Less(k, fetched.records.Load()-p.Stats().Records, int64(3000), "it holds more than the buffer and a response for each broker")
+	k.pass(time.Duration(k.sent)*recordTime + time.Minute)
+	require.EqualValues(k, k.sent, p.Stats().Records)
+	return fetched.records.Load()
 }
 
 func TestLogNamesCommitPastGapsOnlyIfGapsKeepCallsIdle(t *testing.T) {

@@ -53,6 +53,7 @@ var longTests = list{
 		"TestManyFailingSharePartitionsDelayNoOther",
 		"TestOutageCausesNoDeadLetters",
 		"TestPrefetchedLastDeliveriesOutliveTheirLocks",
+		"TestSlowBacklogDoesNotDelayALivePartition",
 		"TestSearchForDroppedRecordsNeedsAQuotaOfThreeTimesTheInput",
 		"TestShareLoopGetsPastAThousandBadRecordsInARow",
 		"TestSharePartitionThatFailsInPartDelaysNoOther",
