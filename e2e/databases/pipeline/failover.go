@@ -96,6 +96,7 @@ func (r *run) failOver(ctx context.Context) error {
 	if err := r.promote(ctx); err != nil {
 		return fmt.Errorf("promoting the replica: %w", err)
 	}
+	r.db.closeIdleConnections()
 	r.cfg.Log("the replica is promoted, and lacks %d orders", len(r.loss.orders))
 	return r.repair(ctx)
 }

@@ -232,7 +232,10 @@ func (r *run) hit(ctx context.Context, a action, p *process, node int) (restore 
 		return func() error { return r.failOver(ctx) }, r.replica.Disconnect(ctx)
 	default:
 		r.server.Kill()
-		return func() error { return r.server.Restart(ctx) }, nil
+		return func() error {
+			defer r.db.closeIdleConnections()
+			return r.server.Restart(ctx)
+		}, nil
 	}
 }
 

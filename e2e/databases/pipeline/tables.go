@@ -59,12 +59,22 @@ type tables struct {
 	kind dbtest.Kind
 }
 
+// maxIdleConnections is high because a new connection is a new process in PostgreSQL.
+const maxIdleConnections = 64
+
 func openTables(d dbtest.Database) (tables, error) {
 	db, err := sql.Open(d.Driver(), d.DSN)
 	if err == nil {
-		db.SetMaxIdleConns(64) // a new connection is a new process in PostgreSQL
+		db.SetMaxIdleConns(maxIdleConnections)
 	}
 	return tables{db, d.Kind}, err
+}
+
+// closeIdleConnections empties the pool after its server has restarted. pgx checks only a connection that it has
+// not used for a second, so after a quicker restart, each pooled connection would fail one statement.
+func (t tables) closeIdleConnections() {
+	t.SetMaxIdleConns(0)
+	t.SetMaxIdleConns(maxIdleConnections)
 }
 
 // bind replaces each ? with the dialect's placeholder.
