@@ -81,12 +81,17 @@ func (r *run) terminate(ctx context.Context, n int) error {
 	return r.startWorker(n)
 }
 
-// outage makes every handler call fail. The duration starts at the first failed call.
+// outage makes every handler call of the current workers fail. The duration starts at the first failed call.
+//
+// Released workers get no outage. Each process tells an outage from a poison record by itself, so that is no
+// test of mixing releases, and those up to 7562c095 can dead-letter a good record in one.
 func (r *run) outage(input context.Context, lasts time.Duration) {
 	r.cfg.Log("an outage of the handlers begins")
 	before := r.counter(failedInOutage)
-	for _, p := range r.workers {
-		p.haltAt(inOutage)
+	for n, p := range r.workers {
+		if !r.cfg.isReleased(n) {
+			p.haltAt(inOutage)
+		}
 	}
 	if await(input, waitTimeout, func() bool { return r.counter(failedInOutage) > before }) && wait.Sleep(input, lasts) {
 		r.add(outages, 1)
