@@ -179,7 +179,7 @@ func TestEveryMetricIsExportedUnderAConventionalName(t *testing.T) {
 		require.Len(t, names, len(metrics.Descs()))
 		require.Subset(t, names, namesIn(t, "alerts.yml"))
 		require.Subset(t, names, namesIn(t, "dashboard.json"))
-		require.Subset(t, signatures, released)
+		require.Subset(t, signatures, namesAndLabels)
 		require.ElementsMatch(t, names, namesIn(t, "../../docs/reference/metrics.md"))
 		require.Subset(t, names, namesIn(t, "../../docs/operations.md"))
 		require.Subset(t, names, namesIn(t, "../../docs/runbooks.md"))

@@ -1,8 +1,8 @@
 package ktxnprom_test
 
-// released has the names and sorted labels that the releases up to 39b175b4 exported, except for those that need
-// a database, a postponed record or a stalled partition.
-var released = []string{
+// namesAndLabels has the names and sorted labels on which dashboards and alerts depend, except for the metrics that
+// need a database, a postponed record or a stalled partition.
+var namesAndLabels = []string{
 	"ktxn_commit_duration_seconds",
 	"ktxn_transactions_total outcome",
 	"ktxn_open_transactions",

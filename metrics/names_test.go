@@ -9,8 +9,8 @@ import (
 	"github.com/ktxn/ktxn/metrics"
 )
 
-// Dashboards and alerts depend on what the releases up to 39b175b4 exported. The plugins derive their names from these.
-func TestReleasedMetricsKeepTheirNamesAndLabels(t *testing.T) {
+// Dashboards and alerts, including users' own, depend on these names and labels. The plugins derive theirs from these.
+func TestMetricsKeepTheirNamesAndLabels(t *testing.T) {
 	kinds := map[metrics.Kind]string{metrics.Counter: "counter", metrics.Gauge: "gauge", metrics.Histogram: "histogram"}
 	var got []string
 	for _, d := range metrics.Descs() {
