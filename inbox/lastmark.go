@@ -23,7 +23,7 @@ import (
 // owner. The group's offset would not do: rejected records and forward resets advance it without marks.
 //
 // The last mark may also be missing because it was trimmed, or the group's marks were deleted. But both
-// remove every row that is lower and older too, in any release. So only such a row proves a loss.
+// remove every row that is lower and older too. So only such a row proves a loss.
 //
 // A counter per partition was rejected, because concurrent calls would queue for its row.
 

@@ -28,7 +28,7 @@ func TestHashKeepsFormatVersion1(t *testing.T) {
 	}
 }
 
-// Release 1baca300 commits this text. If the section were not found, a restored database would go unnoticed.
+// Groups have this text in their offsets' metadata. If the section were not found, a restored database would go unnoticed.
 func TestLastMarkKeepsFormatVersion1(t *testing.T) {
 	const released = "ktxn/1;AQIDBAUGBwgJCgsMDQ4PEAAAAAAAAAAH;inbox1=AAAAAAAAAAb__________gAGCiQYICJAAQ;7a62622e"
 	m, err := offsetmeta.Decode(released)
@@ -38,19 +38,19 @@ func TestLastMarkKeepsFormatVersion1(t *testing.T) {
 	require.Equal(t, m.Sections["inbox1"], want.encode())
 }
 
-// Release 1baca300 stores this hash in a floor, and the reader finds a floor only by its hash.
+// Tables hold this hash in a floor, and the reader finds a floor only by its hash.
 func TestFloorKeepsFormatVersion1(t *testing.T) {
 	topicID := [16]byte{0x81, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 15, 16}
 	require.Equal(t, floorHash(-0x77f7f7f7f7f7f7e8), floorHashOf(topicID))
 }
 
-// Release 1185f17c stores this twin. The reader is a SQL condition, and this module has no driver to run it.
+// Tables hold this twin. The reader is a SQL condition, and this module has no driver to run it.
 func TestTwinKeepsFormatVersion1(t *testing.T) {
 	require.Equal(t, []mark{{"orders", 3, 7, 6021399817874268866}}, twinsOf([]mark{{"orders", 3, 7, -6021399817874268867}}))
 	require.Contains(t, ownTx{box: new(Box)}.visited(0, 7).Template, `twin."offset" = m."offset" AND twin.hash_v1 = -1 - m.hash_v1`)
 }
 
-// Release 7562c095 leaves such a row if its process dies during a trial.
+// A table keeps such a row if a process dies during a trial.
 func TestTrialRowKeepsFormatVersion1(t *testing.T) {
 	const released = `"group" = '' AND topic = '(isolation v1)' AND "partition" = 0 AND "offset" = ? AND hash_v1 = 0`
 	require.Equal(t, released, trialRow)

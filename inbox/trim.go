@@ -128,7 +128,7 @@ func (t ownTx) endOfBatch(ctx context.Context, from int64, at position) (int64, 
 // raiseFloor replaces the marks up to last with a floor, and returns their number. If that is 0, another
 // process has trimmed or renewed them, and the transaction must be rolled back.
 //
-// The last mark becomes the floor by an UPDATE. The concurrent DELETE of an earlier release would miss an
+// The last mark becomes the floor by an UPDATE. A concurrent DELETE of the group's marks would miss an
 // inserted row, and a floor that outlives the marks above it would look like a loss to rule 12 in lastmark.go.
 func (t ownTx) raiseFloor(ctx context.Context, from, last int64, hash floorHash) (int64, error) {
 	if _, err := t.exec(ctx, sqltext.Of(`DELETE FROM {}`).Join(t.between(from, last+1)).Add(` AND hash_v1 = ?`, int64(hash))); err != nil {

@@ -14,7 +14,7 @@ import (
 // lowest mark is then 7. A rewind to that mark would repeat blue's work from 8 to 299.
 //
 // A twin is a stored format: a second row at the mark's offset, with the complement of its hash. It needs no
-// migration, and earlier releases renew and trim it like a mark.
+// migration, and is renewed and trimmed like a mark.
 //
 // It would be simpler to write no mark for an origin that is below the group's lowest row. But a group that has
 // dead-lettered its own first record needs that mark after a rewind.

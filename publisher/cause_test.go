@@ -290,7 +290,7 @@ func TestFailedInitializeRecommendsNoCallOfASession(t *testing.T) {
 				fault := k.answerAll(kmsg.InitProducerID, code)
 				err = pub.Initialize(k.Within(time.Second))
 				require.ErrorIs(k, err, code)
-				_, isSessionError := err.(*txnsession.Error) //nolint:errorlint // released programs may assert the type
+				_, isSessionError := err.(*txnsession.Error) //nolint:errorlint // the session's error must not be wrapped
 				require.True(k, isSessionError)
 				require.NotContains(k, err.Error(), "allowed calls")
 				fault.Remove()

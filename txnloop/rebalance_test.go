@@ -54,7 +54,7 @@ func TestStaticMemberMissesARebalance(t *testing.T) {
 				var recovered atomic.Bool
 				shortRebalance := txnloop.HandlerTimeout(time.Second)
 				static := k.process()
-				// As in earlier releases, the rebalance times out before the session.
+				// The rebalance must time out before the session, which the loop's own timeouts prevent.
 				impatient := static.net.Inject(faultnet.Fault{
 					Key: int16(kmsg.JoinGroup), Node: faultnet.Any, Action: faultnet.Rewrite, Times: faultnet.Forever,
 					EditRequest: func(req kmsg.Request) { req.(*kmsg.JoinGroupRequest).RebalanceTimeoutMillis = 11_000 },

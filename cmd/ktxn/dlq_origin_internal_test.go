@@ -27,7 +27,8 @@ func (k *loopKit) requeue(r *kgo.Record) *kgo.Record {
 	return k.lastInput()
 }
 
-// rejectAsReleased writes the dead letter that a loop of 7562c095 writes, which keeps the origin and the producer header.
+// rejectAsReleased writes a dead letter that keeps the origin and the producer header. A loop leaves the producer header
+// out, but Kafka Connect and Spring Kafka do not, and topics can still hold such letters from loops.
 func (k *loopKit) rejectAsReleased(r *kgo.Record) {
 	k.Helper()
 	letter := k.letter(string(r.Value), "offset", fmt.Sprint(r.Offset))

@@ -62,7 +62,7 @@ func TestResettingBothPositionsReplaysTheLettersAgain(t *testing.T) {
 	}
 }
 
-// Release c6012ed3 stores this record, which is the only position once the group's offsets have expired.
+// Position topics hold this record, which is the only position once the group's offsets have expired.
 func TestReplayContinuesAtAReleasedPosition(t *testing.T) {
 	k := newEmbeddedLoopKit(t)
 	values := k.produceNumberedLetters(3)

@@ -21,7 +21,7 @@ func (k *kit) insertRow(group, topic string, offset, hash int64) {
 	k.exec(fmt.Sprintf(`INSERT INTO inbox (%s) VALUES ('%s', '%s', 0, %d, %d)`, columns, group, topic, offset, hash))
 }
 
-// Release 1baca300 leaves this row after trimming offsets 0 to 11. The cluster chooses the topic's ID.
+// A table has this row after offsets 0 to 11 were trimmed. The cluster chooses the topic's ID.
 func TestReleasedFloorEndsRun(t *testing.T) {
 	onLoop(t, sqlite, func(k *loopKit) {
 		k.produce(20)
@@ -36,7 +36,7 @@ func TestReleasedFloorEndsRun(t *testing.T) {
 	})
 }
 
-// Release 1185f17c writes these rows for the origin of a copy: a mark at offset 7, and its twin. The group began at 20.
+// A table has these rows for the origin of a copy: a mark at offset 7, and its twin. The group began at 20.
 func TestReleasedTwinKeepsARewindAboveItsMark(t *testing.T) {
 	onLoop(t, sqlite, func(k *loopKit) {
 		k.produce(20)
@@ -51,7 +51,7 @@ func TestReleasedTwinKeepsARewindAboveItsMark(t *testing.T) {
 	})
 }
 
-// Release 7562c095 leaves this row if its process dies during a trial. The row belongs to no group.
+// A table keeps this row if a process dies during a trial. The row belongs to no group.
 func TestReleasedTrialRowIsNotTakenForAMark(t *testing.T) {
 	onLoop(t, sqlite, func(k *loopKit) {
 		k.insertRow("", "(isolation v1)", 3, 0)

@@ -27,7 +27,7 @@ func TestTheCheckpointHasItsDocumentedFormat(t *testing.T) {
 	require.Contains(t, string(page), documented)
 }
 
-// Release 7562c095 stores this checkpoint under these names. No field is 0, so that each must be read from its place.
+// Groups and changelogs hold this checkpoint under these names. No field is 0, so that each must be read from its place.
 func TestReleasedCheckpointIsFoundInMetadataAndHeader(t *testing.T) {
 	const (
 		text     = "CUyA8QAAAAM6vg2mAAAAAAAAAAcAAAGLz-VoewAAAAAAAAACAQIDBAUGBwg"

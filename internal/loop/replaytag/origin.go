@@ -8,8 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// OriginHeader is the key under which a replayed record names the record that it is a copy of. That is no part of the tag,
-// because released consumers read the whole rest of a tag as the group.
+// OriginHeader is the key under which a replayed record names the record that it is a copy of. The origin is not
+// part of the tag, because a tag ends with its group, which may contain colons, and so has no room for more fields.
 const OriginHeader = "__ktxn.origin"
 
 // Origin identifies the record that became a dead letter, together with the key and value of its copy.

@@ -19,10 +19,12 @@ const (
 	// checksum still matches, so an inbox would skip the requeued record as one more copy. But no forwarder
 	// can keep the record's producer ID.
 	//
-	// The command of 7562c095 sends records with its own producer ID, and does not know this header. The key
-	// begins with EarlierHeader, because that command removes all such headers when it replays a dead letter.
-	// When it sends a stranded copy again, it keeps them, and adds an EarlierHeader. The value therefore
-	// counts the record's EarlierHeaders, and is out of date once the record has more.
+	// The key begins with EarlierHeader, so the replay of a dead letter removes both by that prefix.
+	//
+	// Topics can hold stranded copies that were sent again with one more EarlierHeader, but with the
+	// ProducerHeader of the previous copy. That header names another producer ID, although the record is a
+	// true copy. The value therefore counts the record's EarlierHeaders, and is out of date once the record
+	// has more.
 	ProducerHeader = EarlierHeader + ".producer"
 )
 

@@ -29,8 +29,8 @@ func TestOriginAppliesOnlyToTheRecordOfTheNamedProducer(t *testing.T) {
 		"forwarded":                     {[]kgo.RecordHeader{producerHeader("1:9:0")}, false},
 		"forwarded in another order":    {[]kgo.RecordHeader{producerHeader("1:9:1"), earlierCopy}, false},
 		"forwarded without its history": {[]kgo.RecordHeader{producerHeader("1:9:1")}, false},
-		"sent again by 7562c095":        {[]kgo.RecordHeader{producerHeader("1:9:0"), earlierCopy}, true},
-		"replayed by 7562c095":          {nil, true},
+		"sent again, header outdated":   {[]kgo.RecordHeader{producerHeader("1:9:0"), earlierCopy}, true},
+		"replayed without the header":   {nil, true},
 		"unknown version":               {[]kgo.RecordHeader{producerHeader("2:9:0")}, true},
 		"malformed":                     {[]kgo.RecordHeader{producerHeader("1:x:0")}, true},
 	} {

@@ -9,7 +9,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/replaytag"
 )
 
-// cbf43926 is the CRC-32 of "123456789".
+// 0xcbf43926 is the CRC-32 of "123456789".
 const forBilling = "1:orders:cbf43926:billing:eu"
 
 func order(tags ...string) *kgo.Record {

@@ -10,8 +10,8 @@
 // The IDs matter when a member is killed with a transaction open. Its input and the readers of its
 // output would wait until that transaction times out, so another member has to find and abort it. A
 // partition's new owner derives the IDs from the partition. The members of a share group compare the
-// open transactions with the group's member list. ACLs and deployments with mixed versions depend on
-// the format of the IDs, so it must not change.
+// open transactions with the group's member list. The format of the IDs must not change: users' ACLs
+// match it, and the transactions that are open during an upgrade could no longer be found.
 //
 // These alternatives were rejected:
 //

@@ -120,11 +120,11 @@ func TestFormatOfRecordsStays(t *testing.T) {
 		got, err := claimlog.Decode(fromHex(t, c.bytes))
 		require.NoError(t, err, name)
 		require.Equal(t, c.record, got, name)
-		require.Equal(t, fromHex(t, c.bytes), c.record.Encode(), "%s: members of an older release read this too", name)
+		require.Equal(t, fromHex(t, c.bytes), c.record.Encode(), "%s: the encoder must write the stored format", name)
 	}
 }
 
-// Release c6012ed3 writes these bytes when group g has verified a partition up to offset 10.
+// A claim log has these bytes when group g has verified a partition up to offset 10.
 func TestFormatOfVerifiedOffsetsStays(t *testing.T) {
 	released := fromHex(t, "01 02 00 01"+ // format, flags, covers, groups
 		"0c 00 766572696669656431 00 67 00 01"+ // "\x00verified1\x00g", generation, partitions

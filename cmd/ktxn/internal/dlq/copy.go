@@ -16,8 +16,8 @@ import (
 // for each earlier copy, oldest first. All copies are in one partition.
 //
 // This header is the only record that a copy was sent again. It is committed with the new copy, and retention
-// deletes it only after the earlier ones. Storing that fact in the position topic was rejected, because
-// earlier releases stop at a record there that is not a position.
+// deletes it only after the earlier ones. The position topic cannot hold that fact, because a replay
+// stops at a record there that is not a position.
 const earlierHeader = replaytag.EarlierHeader
 
 // delivery is where a copy is in its partition, and whom it is for.

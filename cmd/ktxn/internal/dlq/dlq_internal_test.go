@@ -23,7 +23,7 @@ func letterWith(headers ...string) Letter {
 	return Parse(r)
 }
 
-// A loop of release eb42de2 writes these headers. Later releases add the group and the timestamp.
+// Topics hold dead letters with these headers, both with and without ktxn's own for the group and the timestamp.
 func TestReleasedDeadLetterIsRestored(t *testing.T) {
 	headers := []string{
 		"trace=1", "__connect.errors.topic=orders", "__connect.errors.partition=2", "__connect.errors.offset=7",
@@ -46,7 +46,7 @@ func TestReleasedDeadLetterIsRestored(t *testing.T) {
 	require.Equal(t, int64(1767225600000), l.Restore(Route{Topic: "orders"}, true).Timestamp.UnixMilli())
 }
 
-// Release 7562c095 writes these headers when it sends a record again for the second time.
+// Topics hold these headers on a record that was sent again for the second time.
 func TestReleasedCopyNamesItsEarlierCopies(t *testing.T) {
 	r := letterWith("__ktxn.replay.earlier=1:50:blue", "__ktxn.replay.earlier=1:60:green:eu", "__ktxn.replay=1:orders:cbf43926:red").Record
 	r.Topic, r.Offset, r.Key, r.Value = "orders", 70, []byte("123"), []byte("456789")
