@@ -63,6 +63,17 @@ func alternatives(path string) []string {
 	return all
 }
 
+func TestEachStoredFormatHasItsTests(t *testing.T) {
+	_, section, _ := strings.Cut(pages(t)["docs/internals/formats.md"], "\n## Tests\n")
+	tests := testName.FindAllString(section, -1)
+	require.NotEmpty(t, tests)
+	source, _ := goSource(t)
+	for _, test := range tests {
+		exists := strings.Contains(source, "\nfunc "+test+"(")
+		assert.True(t, exists, "docs/internals/formats.md names %s, which does not exist", test)
+	}
+}
+
 // TestNamesExist finds names of files, functions and settings on the pages for
 // contributors that the code no longer has.
 func TestNamesExist(t *testing.T) {
