@@ -57,6 +57,27 @@ func TestReadmeCommandsAreEnoughToBuildFromAClone(t *testing.T) {
 	requireOnlyLibraryDependencies(t, app)
 }
 
+func TestReadmeCommandInstallsTheCommandFromAClone(t *testing.T) {
+	testkit.Recompiles(t)
+	t.Chdir(root)
+	line := regexp.MustCompile("`go (install \\./[^`]+)`").FindSubmatch(read(t, "README.md"))
+	require.NotNil(t, line, "the README does not say how to install the command")
+	bin := t.TempDir()
+	t.Setenv("GOBIN", bin)
+	t.Setenv("GIT_ALLOW_PROTOCOL", "none") // the library must come from the working tree
+	goCommand(t, ".", strings.Fields(string(line[1]))...)
+	require.Contains(t, run(t, bin, installedCommand(t, bin), "version"), "ktxn")
+}
+
+// installedCommand returns the path of the ktxn command in bin, and checks that it runs.
+func installedCommand(t *testing.T, bin string) string {
+	t.Helper()
+	ktxn, err := exec.LookPath(filepath.Join(bin, "ktxn"))
+	require.NoError(t, err)
+	require.Contains(t, run(t, bin, ktxn, "dlq", "--help"), "replay")
+	return ktxn
+}
+
 // Where go get finds the module, that must be all that a new module needs to build the getting-started
 // service, the copied examples, which may import nothing internal, and any public package.
 func TestInstallLineIsEnoughToBuild(t *testing.T) {
@@ -92,10 +113,9 @@ func TestInstallLineIsEnoughToBuild(t *testing.T) {
 // requireOnlyLibraryDependencies fails if a module has inherited those of the command or the plugins.
 func requireOnlyLibraryDependencies(t *testing.T, app string) {
 	t.Helper()
-	require.NotRegexp(t, `cobra|pflag|progressbar|pkcs12|magiconair|prometheus|opentelemetry`, string(read(t, filepath.Join(app, "go.mod"))))
 	graph := goCommand(t, app, "list", "-m", "-e", "all") // the download cache lacks some .info files
 	require.Contains(t, graph, "github.com/twmb/franz-go")
-	require.NotRegexp(t, `(?i)aws|smithy|azure|cloud\.google`, graph)
+	require.NotRegexp(t, `(?i)cobra|pflag|progressbar|pkcs12|keystore|magiconair|prometheus|opentelemetry|aws|smithy|azure|cloud\.google`, graph)
 }
 
 // downloadCache returns the user's download cache as a module proxy.

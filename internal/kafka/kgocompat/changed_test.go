@@ -128,7 +128,9 @@ func buildWith(t *testing.T, franz string) string {
 	writeFile(t, dir+"/go.mod", readFile(t, "../../../go.mod")+"\nreplace github.com/twmb/franz-go => "+franz+"\n")
 	writeFile(t, dir+"/go.sum", readFile(t, "../../../go.sum"))
 	program := filepath.Join(dir, "constructors")
-	output(t, exec.CommandContext(t.Context(), "go", "build", "-modfile", dir+"/go.mod", "-o", program, "./testdata/constructors"))
+	build := exec.CommandContext(t.Context(), "go", "build", "-modfile", dir+"/go.mod", "-o", program, "./testdata/constructors")
+	build.Env = append(build.Environ(), "GOWORK=off") // a workspace rejects -modfile
+	output(t, build)
 	return program
 }
 

@@ -1,4 +1,4 @@
-package main
+package clientconfig
 
 import (
 	"context"
@@ -8,6 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/sasl"
 	"github.com/twmb/franz-go/pkg/sasl/aws"
+
+	"github.com/ktxn/ktxn/cmd/ktxn/internal/awstest"
 )
 
 // This is the snippet of docs/security.md. It is tested here because no other module has the SDK.
@@ -24,7 +26,7 @@ func mskIAM(ctx context.Context) (sasl.Mechanism, error) {
 }
 
 func TestSnippetSignsWithTheChainsCredentials(t *testing.T) {
-	t.Setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", fakeAWS(t)+"/container")
+	t.Setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", awstest.Start(t).ContainerURL)
 	t.Setenv("AWS_REGION", "eu-west-1")
 	mechanism, err := mskIAM(t.Context())
 	require.NoError(t, err)
