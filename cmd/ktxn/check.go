@@ -116,21 +116,21 @@ func formatCheck(p page, r check.Result) string {
 	return text
 }
 
-// setCommand sets r.Command if the fix is a command. It leaves the connection options of Kafka's tools out of r.Fix,
-// because scripts add their own to that field, and the tools reject a repeated option.
-func (a *app) setCommand(r *check.Result) {
-	args, isKtxn := strings.CutPrefix(r.Fix, "ktxn ")
-	switch {
-	case isKtxn:
-		r.Fix = a.suggestCommand() + " " + args // or it could go to the cluster of KTXN_BROKERS
-		r.Command = r.Fix
-		if a.conn.tools.IsSecured {
-			// A loop is rarely allowed to create topics. The last --command-config wins.
-			r.Command += " " + shell.AdminConfig.OptionalFlag("--command-config")
-		}
-	case r.FixIsCommand():
-		r.Command = r.Fix
-		r.Fix = a.conn.tools.Template(r.Command)
+// moveCommand moves a fix that is a command from r.Fix to r.Command, and completes it if it is one of ktxn's.
+func (a *app) moveCommand(r *check.Result) {
+	if !r.FixIsCommand() {
+		return
+	}
+	r.Command = r.Fix
+	r.Fix = ""
+	args, isKtxn := strings.CutPrefix(r.Command, "ktxn ")
+	if !isKtxn {
+		return
+	}
+	r.Command = a.suggestCommand() + " " + args // or it could go to the cluster of KTXN_BROKERS
+	if a.conn.tools.IsSecured {
+		// A loop is rarely allowed to create topics. The last --command-config wins.
+		r.Command += " " + shell.AdminConfig.OptionalFlag("--command-config")
 	}
 }
 
@@ -141,7 +141,7 @@ func (a *app) printChecks(results []check.Result) error {
 		r := &results[i]
 		counts[r.Status]++
 		r.Detail = claimAdvice.Replace(r.Detail)
-		a.setCommand(r)
+		a.moveCommand(r)
 		text.WriteString(formatCheck(a.pageOf(a.stdout), *r))
 	}
 	if a.format == formatJSON {

@@ -139,7 +139,7 @@ func TestCheckRecoversExpiredOffsets(t *testing.T) {
 
 	results := k.examine(exitFound, "--topic", "orders")
 	require.Contains(t, results["changelog log partition 0"].Detail, "the group has committed nothing")
-	rows := strings.Fields(results["offsets of group "+k.group].Fix)[2:4]
+	rows := strings.Fields(results["offsets of group "+k.group].Command)[2:4]
 	require.Equal(t, []string{"orders,0,3", "orders,1,2"}, rows)
 	k.reset(rows...)
 	require.Subset(t, k.examine(exitOK).with(check.OK), []string{"changelog log partition 0", "changelog log partition 1"})
@@ -230,7 +230,7 @@ func TestCheckRejectsTheChangelogsThatRunRejects(t *testing.T) {
 		results := k.check(t, exitFound, "--group", "g", "--changelog", topic)
 		require.Equal(t, []string{"changelog " + topic}, results.with(check.Missing))
 		require.Contains(t, results["changelog "+topic].Detail, want)
-		require.Empty(t, results["changelog "+topic].Fix)
+		require.Empty(t, results["changelog "+topic].Fix+results["changelog "+topic].Command)
 	}
 	require.Contains(t, k.examine(exitFound)["changelog log"].Fix, "--expire-after")
 	require.Contains(t, k.examine(exitFound, "--expire-after", "100h")["changelog log"].Detail, "at least twice that time")
@@ -286,5 +286,5 @@ func TestCheckExaminesAChangelogWithoutWriteACLOnKafka(t *testing.T) {
 	require.Contains(t, results.with(check.Missing), "WRITE on topic "+log)
 	require.Contains(t, results["changelog "+log].Detail, "DESCRIBE_CONFIGS")
 	require.Equal(t, check.OK, results["changelog "+log+" partition 0"].Status)
-	require.Contains(t, results["offsets of group "+group].Fix, " "+in+",1,2 ")
+	require.Contains(t, results["offsets of group "+group].Command, " "+in+",1,2 ")
 }

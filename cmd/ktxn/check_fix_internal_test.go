@@ -49,10 +49,12 @@ func TestFixesDoNotGuessThePrincipal(t *testing.T) {
 	require.NotContains(t, r.stdout+r.stderr, "ADMIN_CONFIG")
 }
 
-func TestJSONFixLeavesThePrincipalToAScript(t *testing.T) {
+func TestJSONHasACommandOnlyOnce(t *testing.T) {
 	t.Parallel()
 	results := invocation{seeds: []string{brokerDenyingIDs(t)}}.check(t, exitFound, "--group", "g")
-	require.Regexp(t, `^kafka-acls.sh --add --allow-principal User:NAME `, results["WRITE on transactional IDs g/*"].Fix)
+	missingACL := results["WRITE on transactional IDs g/*"]
+	require.Regexp(t, `^kafka-acls.sh --bootstrap-server \S+ --add --allow-principal "\$\{LOOP_PRINCIPAL:\?}" `, missingACL.Command)
+	require.Empty(t, missingACL.Fix)
 }
 
 func TestFixesEnableNoFeatureThatTheBrokersLack(t *testing.T) {

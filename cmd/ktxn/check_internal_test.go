@@ -77,7 +77,6 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 	results := k.check(t, exitFound, append(loop, "--dead-letter-topic", "typo")...)
 	require.ElementsMatch(t, []string{"topic typo", "share.auto.offset.reset", "share.isolation.level", "claim log ktxn-claims"}, results.with(check.Missing))
 	require.Equal(t, "kafka-configs.sh --bootstrap-server "+strings.Join(k.seeds, ",")+" --alter --group g --add-config share.isolation.level=read_committed", results["share.isolation.level"].Command)
-	require.Equal(t, "kafka-configs.sh --alter --group g --add-config share.isolation.level=read_committed", results["share.isolation.level"].Fix)
 	require.Equal(t, before, k.fake.Requests(int16(kmsg.FindCoordinator)))
 	require.Zero(t, k.fake.Requests(int16(kmsg.InitProducerID)))
 
@@ -85,7 +84,7 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 	require.NoError(t, err)
 	defer nc.Close()
 	require.NoError(t, shareconsumer.SetGroupConfig(t.Context(), nc, "g", map[string]string{"share.auto.offset.reset": "latest", "share.isolation.level": "read_committed"}))
-	invocation{}.expect(t, exitOK, strings.Fields(results["claim log ktxn-claims"].Fix)[1:]...)
+	invocation{}.expect(t, exitOK, strings.Fields(results["claim log ktxn-claims"].Command)[1:]...)
 	require.Contains(t, k.check(t, exitOK, append(loop, "--dead-letter-topic", "letters")...).with(check.Warning), "max.message.bytes of letters")
 
 	require.Contains(t, k.check(t, exitFound, append(loop, "--claim-log", "out")...)["claim log out"].Detail, "3 partitions")
@@ -113,7 +112,6 @@ func TestCheckNamesMissingACLsOnKafka(t *testing.T) {
 	require.ElementsMatch(t, required, results.with(check.Missing))
 	require.Equal(t, "kafka-acls.sh --bootstrap-server "+strings.Join(c.Seeds(), ",")+` --command-config "${ADMIN_CONFIG:?}" --add --allow-principal User:`+
 		u.name+" --operation WRITE --transactional-id "+group+"/ --resource-pattern-type prefixed", results[ids].Command)
-	require.Equal(t, "kafka-acls.sh --add --allow-principal User:"+u.name+" --operation WRITE --transactional-id "+group+"/ --resource-pattern-type prefixed", results[ids].Fix)
 
 	grant := func(read, write kmsg.ACLOperation) {
 		u.allow(kmsg.ACLResourceTypeGroup, group, read)

@@ -48,11 +48,11 @@ func originOffset(r *kgo.Record) int64 {
 func TestSecondReplayNamesTheFirstOriginalOnlyForACopy(t *testing.T) {
 	t.Parallel()
 	for name, reject := range map[string]func(*loopKit, *kgo.Record){
-		"this release": func(k *loopKit, r *kgo.Record) {
+		"letter of a loop": func(k *loopKit, r *kgo.Record) {
 			k.commitOffset("billing-"+k.input, r.Offset, "")
 			k.runLoop(1)
 		},
-		"7562c095": (*loopKit).rejectAsReleased,
+		"letter with the producer header": (*loopKit).rejectAsReleased,
 	} {
 		t.Run(name, func(t *testing.T) {
 			k := newEmbeddedLoopKit(t)

@@ -36,7 +36,6 @@ type hangingRow struct {
 	Evidence        string          `json:"evidence,omitempty"`
 	Fix             string          `json:"fix,omitempty"`
 	Choices         []hangingChoice `json:"choices,omitempty"`
-	Commands        []string        `json:"commands,omitempty"` // the fix, or those of the choices
 }
 
 // hangingGapRow is a gap in JSON.
@@ -96,12 +95,6 @@ func (a *app) printHanging(scope hanging.Scope, report hanging.Report) error {
 			ProducerID: f.ProducerID, ProducerEpoch: f.Epoch, Detail: f.Why(), Outcome: f.Outcome, Evidence: f.Evidence,
 		}
 		row.Fix, row.Choices = a.hangingRemedy(f, report.TransactionVersion)
-		if row.Fix != "" {
-			row.Commands = []string{row.Fix}
-		}
-		for _, choice := range row.Choices {
-			row.Commands = append(row.Commands, choice.Command)
-		}
 		if f.Owner != nil {
 			row.TransactionalID = f.Owner.ID
 		}

@@ -37,15 +37,15 @@ func TestHangingReportsAnOldOpenTransaction(t *testing.T) {
 		require.Equal(t, hangingRow{
 			Cause: hanging.Open, Topic: "out", Partition: 1, Offset: 2, Since: f.Since, TransactionalID: "billing", ProducerID: id, ProducerEpoch: epoch,
 			Detail:  "it is still open, and times out at " + hanging.Timestamp(f.Since.Add(10*time.Minute)) + ", which aborts it; if its writer is running, wait",
-			Choices: f.Choices, Commands: f.Commands,
+			Choices: f.Choices,
 		}, f)
 
 		r := k.expect(t, exitFailed, "repair", "out", "--partition", "1", "--offset", "2", "--abort", "--producer-stopped", "--yes")
 		require.Contains(t, r.stdout, "its coordinator still has it open")
 		require.Zero(t, k.markersSent())
 
-		require.Equal(t, []string{k.choice(f, hanging.Abort), k.choice(f, hanging.Commit)}, f.Commands)
-		k.paste(exitOK, f.Commands[0])
+		require.Equal(t, []string{k.choice(f, hanging.Abort), k.choice(f, hanging.Commit)}, f.commands())
+		k.paste(exitOK, f.commands()[0])
 		k.expect(t, exitOK, "hanging", "--older-than", "0")
 		require.Equal(t, []string{"done"}, k.visible(1))
 	}
@@ -86,8 +86,8 @@ func TestHangingReportsATwoPhaseTransaction(t *testing.T) {
 
 	f := k.finding("--older-than", "0")
 	require.Equal(t, hanging.TwoPhase, f.Cause)
-	require.Len(t, f.Commands, 2)
-	k.paste(exitOK, f.Commands[0])
+	require.Len(t, f.Choices, 2)
+	k.paste(exitOK, f.commands()[0])
 	require.Equal(t, []string{"prepared"}, k.visible(0))
 }
 
@@ -99,7 +99,7 @@ func TestHangingReportsMarkersThatAreBeingWritten(t *testing.T) {
 	k.end(w, kgo.TryCommit)
 	f := k.finding("--older-than", "0")
 	require.Equal(t, hanging.Ending, f.Cause)
-	require.Empty(t, f.Commands)
+	require.Empty(t, f.commands())
 	require.Contains(t, k.expect(t, exitFailed, "repair", "out", "--partition", "0", "--offset", "0", "--commit", "--yes").stdout, "still writing")
 	require.Zero(t, k.markersSent())
 }
@@ -222,7 +222,7 @@ func (k *hangKit) requireUnidentified(why string) {
 	f := k.finding(k.topic, "--older-than", "0")
 	require.Equal(k.t, hanging.Unidentified, f.Cause)
 	require.Contains(k.t, f.Detail, why)
-	require.Empty(k.t, f.Commands)
+	require.Empty(k.t, f.commands())
 	require.Contains(k.t, k.expect(k.t, exitFailed, "repair", k.topic, "--partition", "0", "--offset", "0", "--abort", "--yes").stdout, repairRejected)
 }
 

@@ -161,8 +161,8 @@ func TestRepairOfMarkersThatKafkaReallyLoses(t *testing.T) {
 	k.stdin = "y\n"
 	k.expect(t, exitUnknown, "repair", "invoices")
 	require.Contains(t, rows[2].Evidence, "probably aborted")
-	k.paste(exitOK, rows[2].Commands[0])
-	k.paste(exitOK, rows[4].Commands[1])
+	k.paste(exitOK, rows[2].commands()[0])
+	k.paste(exitOK, rows[4].commands()[1])
 	k.expect(t, exitOK, "hanging", "--older-than", "0")
 
 	k.begin(committed, "next", 0, 1, 3) // the repair has fenced neither it nor its coordinator
@@ -193,7 +193,7 @@ func TestHangingWithMissingACLsOnKafka(t *testing.T) {
 	require.Equal(t, hanging.Open, f.Cause)
 	require.Equal(t, id, f.TransactionalID)
 	k.expect(t, exitFound, "hanging", k.topic, "--older-than", "0")
-	k.paste(exitOK, f.Commands[0])
+	k.paste(exitOK, f.commands()[0])
 	_, err := kafkatest.AwaitTxn(t.Context(), c, id)
 	require.NoError(t, err)
 	require.Contains(t, k.expect(t, exitOK, "hanging", k.topic, "--older-than", "0").stderr, "excludes the offsets of any groups that")
@@ -309,7 +309,7 @@ func TestRepairOfALateWriteOnKafka(t *testing.T) {
 	k.writeUnregistered(w, id, epoch, 0)
 	f := k.finding(credits)
 	abort := k.choice(f, hanging.Abort)
-	require.Equal(t, abort, f.Commands[0])
+	require.Equal(t, abort, f.commands()[0])
 	require.Contains(t, f.Choices[0].Condition, "its producer is stopped")
 	require.Contains(t, k.expect(t, exitFailed, "repair", credits, "--partition", "0", "--offset", "0", "--commit", "--yes").stdout, "add --producer-stopped")
 

@@ -150,6 +150,17 @@ func (k *hangKit) choice(f hangingRow, outcome hanging.Outcome) string {
 	return c.Command
 }
 
+// commands returns every command that a finding suggests, in the order of the output.
+func (f hangingRow) commands() (commands []string) {
+	if f.Fix != "" {
+		commands = append(commands, f.Fix)
+	}
+	for _, c := range f.Choices {
+		commands = append(commands, c.Command)
+	}
+	return commands
+}
+
 // purge deletes all records of a topic, as retention does.
 func (k *hangKit) purge(topic string) {
 	k.t.Helper()

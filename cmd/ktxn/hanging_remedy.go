@@ -39,7 +39,7 @@ func (a *app) hangingRemedy(f *hanging.Finding, version int16) (fix string, _ []
 		commit.Condition += ", and the earlier records may become visible too"
 		abort.Condition += ", and the earlier records may be discarded too"
 	}
-	if f.Cause == hanging.TwoPhase { // scripts rely on both orders
+	if f.Cause == hanging.TwoPhase { // such a transaction is usually open because it is prepared
 		return "", []hangingChoice{commit, abort}
 	}
 	return "", []hangingChoice{abort, commit}

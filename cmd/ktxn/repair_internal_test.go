@@ -70,15 +70,15 @@ func TestRepairWritesTheOutcomeThatTheEvidenceShows(t *testing.T) {
 				if outcome == hanging.Commit {
 					require.Equal(t, outcome, f.Outcome)
 					require.Contains(t, k.expect(t, exitFailed, repairFirst("--abort", "--yes")...).stdout, "--abort contradicts the evidence")
-					require.Equal(t, []string{f.Fix}, f.Commands)
+					require.Equal(t, []string{f.Fix}, f.commands())
 					require.Contains(t, k.expect(t, exitFound, "hanging").stdout, "  fix      write the missing marker:\n    "+f.Fix+"\n")
 				} else {
 					require.Contains(t, k.expect(t, exitUnknown, "repair", "--yes").stdout, "probably aborted")
 				}
 				require.Zero(t, k.markersSent())
 
-				require.Contains(t, k.paste(exitOK, f.Commands[0]).stderr, "Verified")
-				require.Contains(t, k.paste(exitOK, f.Commands[0]).stderr, "Nothing to repair")
+				require.Contains(t, k.paste(exitOK, f.commands()[0]).stderr, "Verified")
+				require.Contains(t, k.paste(exitOK, f.commands()[0]).stderr, "Nothing to repair")
 				require.Equal(t, 1, k.markersSent())
 				require.ElementsMatch(t, map[hanging.Outcome][]string{hanging.Commit: {"lost"}}[outcome], k.visible(0))
 			})
@@ -189,7 +189,7 @@ func TestRepairDoesNotGuess(t *testing.T) {
 			require.Empty(t, f.Outcome)
 			require.Contains(t, f.Evidence, c.evidence)
 			require.NotRegexp(t, `(?m)^  fix|^(\S|  \S| {11}).*ktxn `, k.expect(t, exitFound, "hanging", "out").stdout)
-			require.Contains(t, k.expect(t, exitUnknown, "repair", "out", "--yes").stderr, f.Commands[1])
+			require.Contains(t, k.expect(t, exitUnknown, "repair", "out", "--yes").stderr, f.commands()[1])
 			require.Zero(t, k.markersSent())
 
 			k.paste(exitOK, k.choice(f, hanging.Commit))

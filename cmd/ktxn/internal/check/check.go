@@ -41,7 +41,7 @@ type Result struct {
 	Status Status `json:"status"`
 	Detail string `json:"detail,omitempty"`
 	Fix    string `json:"fix,omitempty"`
-	// Command is a Fix that runs as it stands. Run leaves it to the caller, which knows the flags of a ktxn command.
+	// Command replaces a Fix that is a command. Run leaves that to the caller, which knows the flags of a ktxn command.
 	Command string `json:"command,omitempty"`
 	// Table is set for a partition of a changelog.
 	Table *TablePartition `json:"table,omitempty"`

@@ -39,11 +39,6 @@ func (k KafkaTools) Command(tool string, args ...string) string {
 	return Join(tool) + k.connection() + " " + Join(args...)
 }
 
-// Template returns a command without the connection options and variables, for a script that fills in its own.
-func (k KafkaTools) Template(command string) string {
-	return strings.NewReplacer(k.connection(), "", LoopPrincipal.Word(), "User:NAME").Replace(command)
-}
-
 // connection returns the connection options, with a leading space.
 func (k KafkaTools) connection() string {
 	options := " " + Join("--bootstrap-server", strings.Join(k.Brokers, ","))
