@@ -194,7 +194,9 @@ func TestTransactionRejectedWithoutRequest(t *testing.T) {
 		other := inMemoryKit(k.T, txntest.KIP1289(txntest.LocksExpire))
 		s := other.session("id")
 		require.NoError(k, s.Begin(k.Ctx()))
-		require.ErrorIs(k, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...), shareconsumer.ErrOtherCluster)
+		err := c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...)
+		require.ErrorIs(k, err, shareconsumer.ErrOtherCluster)
+		require.ErrorIs(k, err, txnsession.ErrOtherCluster)
 		require.Equal(k, txnsession.StateInTransaction, s.State())
 
 		implicit := k.consumer(shareconsumer.ImplicitAcks())
