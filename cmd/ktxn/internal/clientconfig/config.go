@@ -23,7 +23,6 @@ type Config struct {
 	protocol protocol
 	auth     authentication
 	caveats  []string
-	settings *settings
 }
 
 // Load reads the settings and the files that they name. It makes no request and runs no command.
@@ -33,27 +32,7 @@ func Load(flags map[string]Flag, getenv func(string) string) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	c, err := s.config()
-	if err == nil {
-		return c, nil
-	}
-	if c, ok := s.withJavaEscapes(); ok {
-		return c, nil
-	}
-	return nil, err
-}
-
-// WithJavaEscapes returns the other reading of a file whose backslashes were kept as in kcat.
-// Only the broker can tell whether the password in sasl.password=a\$b has one.
-func (c *Config) WithJavaEscapes() (*Config, bool) { return c.settings.withJavaEscapes() }
-
-func (s *settings) withJavaEscapes() (*Config, bool) {
-	java := &settings{flags: s.flags, getenv: s.getenv, path: s.path, used: make(map[string]bool)}
-	if s.ambiguous == "" || java.parseFile(s.ambiguous) != nil {
-		return nil, false
-	}
-	c, err := java.config()
-	return c, err == nil
+	return s.config()
 }
 
 func (s *settings) config() (_ *Config, err error) {
@@ -65,7 +44,7 @@ func (s *settings) config() (_ *Config, err error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Config{Seeds: seeds, Opts: []kgo.Opt{kgo.ClientID(clientID)}, settings: s}
+	c := &Config{Seeds: seeds, Opts: []kgo.Opt{kgo.ClientID(clientID)}}
 	c.protocol, err = s.protocol(prefix)
 	if err != nil {
 		return nil, err

@@ -51,6 +51,7 @@ func (s *settings) escapeKcatValues(text string) string {
 		isContinued := strings.HasSuffix(rest, `\`) && !independentLine.MatchString(lines[i+1])
 		if strings.Contains(rest, `\`) && !isContinued {
 			lines[i] = strings.ReplaceAll(line, `\`, `\\`)
+			s.notef("a backslash in %s was kept, as kcat does; if it is a Java escape, put the plain value in %s", m[1], variableOf(m[1]))
 		} else {
 			s.notef("a backslash in %s was read as a Java escape; to keep it, set %s", m[1], variableOf(m[1]))
 		}

@@ -42,8 +42,6 @@ type settings struct {
 	getenv func(string) string
 	file   map[string]string
 	path   string
-	// ambiguous is the file's text if its backslashes were read as in kcat, and differently than in Java.
-	ambiguous string
 
 	login       loginModule
 	used        map[string]bool // the properties that get was called with
@@ -62,11 +60,7 @@ func loadSettings(flags map[string]Flag, getenv func(string) string) (*settings,
 		return nil, err
 	}
 	s.path = config.value
-	escaped := s.escapeKcatValues(text)
-	if strings.TrimSpace(escaped) != strings.TrimSpace(text) {
-		s.ambiguous = text
-	}
-	return s, s.parseFile(escaped)
+	return s, s.parseFile(s.escapeKcatValues(text))
 }
 
 func (s *settings) parseFile(text string) (err error) {
