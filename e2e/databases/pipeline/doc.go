@@ -14,8 +14,8 @@
 // the relay that would take over. So a frozen relay is continued after a few leases regardless, and the
 // report says how many were replaced by then.
 //
-// A run can also have writers that commit late (late.go), workers and tables of an earlier commit, or a
-// failover that loses commits (failover.go and operator.go).
+// A run can also have writers that commit late (late.go), or a failover that loses commits (failover.go
+// and operator.go).
 //
 // The workers are copies of the running program, which must call [Work] if [IsWorker] is true.
 package pipeline

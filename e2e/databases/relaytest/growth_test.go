@@ -12,6 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/e2e/databases/internal/sqlfault"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/outbox"
 )
 
@@ -64,6 +65,17 @@ func TestRecoveryLooksForTheTopicsOfAGrownBatch(t *testing.T) {
 		bubble.Pass(10 * time.Second)
 		require.Equal(s, 2, pages.Hits())
 	})
+}
+
+// A deployment that lowers BatchSize must not send the rest of its predecessor's last batch again.
+func TestRelayWithSmallerBatchesRecoversFromTheReceiptOfAGrownBatch(t *testing.T) {
+	s := newShop(t, dbtest.SQLite)
+	s.addBacklog(grownBatch + usualBatch)
+	s.leaveUndeleted(outbox.BatchSize(grownBatch)) // on the real clock, growth would depend on the machine's load
+	require.Equal(t, grownBatch+usualBatch, s.rows())
+
+	require.EqualValues(t, grownBatch, s.drain(outbox.BatchSize(usualBatch)).Stats().RecoveredRows)
+	s.verify()
 }
 
 func TestExplicitBatchSizeDoesNotGrow(t *testing.T) {
