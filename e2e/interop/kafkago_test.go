@@ -19,7 +19,9 @@ import (
 // test, correct that page, the README and docs/getting-started.md. examples/recipes/fromsarama tests sarama's consumer.
 func TestKafkaGoReturnsAbortedRecordsAndMarkersButKgoDoesNot(t *testing.T) {
 	program := t.TempDir() + "/kafkago"
-	out, err := exec.CommandContext(t.Context(), "go", "build", "-modfile=_kafkago/deps.mod", "-o", program, "./_kafkago").CombinedOutput()
+	build := exec.CommandContext(t.Context(), "go", "build", "-modfile=_kafkago/deps.mod", "-o", program, "./_kafkago")
+	build.Env = append(build.Environ(), "GOWORK=off") // a workspace rejects -modfile
+	out, err := build.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 
 	s := newScene(t, startKafka(t), nil, pairing{})

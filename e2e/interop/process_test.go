@@ -23,7 +23,8 @@ func buildPrograms(t *testing.T, c *kafkatest.Cluster) map[string][]string {
 	java, err := kafkatest.CompileJava(t.Context(), c, "_java/Client.java", dir)
 	require.NoError(t, err)
 	build := exec.CommandContext(t.Context(), "go", "build", "-modfile=_librdkafka/deps.mod", "-o", dir+"/librdkafka", "./_librdkafka")
-	build.Env = append(build.Environ(), "CGO_ENABLED=1") // so that the error names a missing C compiler
+	// A workspace rejects -modfile. With CGO_ENABLED, the error names a missing C compiler.
+	build.Env = append(build.Environ(), "GOWORK=off", "CGO_ENABLED=1")
 	out, err := build.CombinedOutput()
 	require.NoError(t, err, "%s", out)
 	return map[string][]string{"java": java, "librdkafka": {dir + "/librdkafka"}}
