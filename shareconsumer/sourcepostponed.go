@@ -8,9 +8,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
-	"github.com/ktxn/ktxn/internal/loop/sources"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -41,7 +41,7 @@ type standstill struct {
 // watchPostponements reports postponed records that run into Kafka's limits, until ctx is done.
 func (s *source) watchPostponements(ctx context.Context) {
 	var watch windowWatch
-	for wait.Sleep(ctx, sources.CheckInterval) {
+	for wait.Sleep(ctx, query.CheckInterval) {
 		postponed := s.cfg.Postponements()
 		s.reportIfBeyondLock(postponed.Longest)
 		err := watch.check(ctx, s, postponed.Idle)
@@ -114,7 +114,7 @@ func (w *windowWatch) refreshWindow(ctx context.Context, s *source) {
 	if time.Since(w.readAt) < time.Minute {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
 	if window, responded := s.proto.groupSetting(ctx, windowSetting); responded {
 		w.window = cmp.Or(window, defaultWindow)
@@ -124,7 +124,7 @@ func (w *windowWatch) refreshWindow(ctx context.Context, s *source) {
 
 // stableEnds returns the last stable offsets of those partitions whose leaders respond.
 func (s *source) stableEnds(ctx context.Context, partitions []scheduler.IdlePartition) map[scheduler.PartitionID]int64 {
-	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
 	byTopic := make(map[string][]int32)
 	for _, p := range partitions {

@@ -11,7 +11,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
-	"github.com/ktxn/ktxn/internal/loop/sources"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -28,7 +27,7 @@ func (pr *protocol) warnOfTopicErrors(topics []string) {
 			delete(failing, topic)
 		}
 	}
-	if len(failing) == 0 || !wait.Sleep(pr.closing, sources.CheckInterval) {
+	if len(failing) == 0 || !wait.Sleep(pr.closing, query.CheckInterval) {
 		return
 	}
 	failing = pr.lookUpErrors(slices.Collect(maps.Keys(failing)))

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/loop/sources"
@@ -86,11 +87,11 @@ var errSlowStart = errors.New("brokers respond, but not to the requests that che
 // their own problems.
 func (l *Loop) watchStart(ctx context.Context) {
 	began := time.Now()
-	for delay := 2 * sources.CheckInterval; wait.Sleep(ctx, delay); delay = sources.CheckInterval {
+	for delay := 2 * query.CheckInterval; wait.Sleep(ctx, delay); delay = query.CheckInterval {
 		if _, isComplete, _ := l.members.snapshot(); isComplete {
 			return
 		}
-		pingCtx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
+		pingCtx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 		cause := errSlowStart
 		if err := l.tc.Ping(pingCtx); err != nil {
 			cause = sources.Unreachable(err)

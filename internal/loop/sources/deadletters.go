@@ -69,7 +69,7 @@ func findOrCreate(ctx context.Context, tc *transport.Client, topic string) error
 // DESCRIBE_CONFIGS ACL, it assumes the worst. A topic that overwrites timestamps accepts no age, because
 // a replay needs the record's own.
 func maxTimestampAge(ctx context.Context, tc *transport.Client, topic string) time.Duration {
-	ctx, cancel := context.WithTimeout(ctx, CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
 	const timestampType = "message.timestamp.type"
 	keys := []string{"retention.ms", "message.timestamp.before.max.ms", "message.timestamp.difference.max.ms"}

@@ -10,7 +10,6 @@ import (
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
-	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
 // offsetsByTime returns the offset at which each pending partition with a start time begins. It takes the leader's
@@ -91,7 +90,7 @@ func (ms *membership) searchByTime(ctx context.Context, searches []*timeSearch) 
 	if err := checks.Wait(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout) // the member must get on with its rebalance
+	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout) // the member must get on with its rebalance
 	defer cancel()
 	var scans errgroup.Group
 	scans.SetLimit(concurrentSearches)
@@ -114,7 +113,7 @@ func (s *timeSearch) learnNewest(ctx context.Context) (err error) {
 	if s.newest >= 0 || isEmpty {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
 	s.newest, err = s.log.TimeBefore(ctx, s.key.index, s.end)
 	if err != nil {

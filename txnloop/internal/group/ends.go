@@ -4,9 +4,9 @@ import (
 	"context"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
-	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
 // endsListing is a lookup of where the owned partitions end. It lets the scheduler see the backlog of a partition
@@ -50,7 +50,7 @@ func (ms *membership) startListing() <-chan struct{} {
 	l.result = result
 	go func() {
 		defer close(done)
-		ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
+		ctx, cancel := context.WithTimeout(ms.ctx, query.CheckTimeout)
 		defer cancel()
 		ends, _ := ms.listOwned(ctx, ms.cfg.isolationLevel, request.Latest, func(*assignment) bool { return true })
 		result <- ends

@@ -60,7 +60,7 @@ func (h *health) currentNotice() error {
 // watch checks the member's health until the membership is abandoned. It reports a problem only if the previous check
 // has found one too, except that it reports a missing topic in the first check.
 func (ms *membership) watch() {
-	ticker := time.NewTicker(sources.CheckInterval)
+	ticker := time.NewTicker(query.CheckInterval)
 	defer ticker.Stop()
 	hadProblem := false
 	hasCheckedTimeout := false
@@ -102,7 +102,7 @@ const opMissingTopics = "find topics"
 
 // check runs one health check, and returns the most fundamental problem. The failure's Err is nil if there is none.
 func (ms *membership) check() (_ scheduler.Failure, isUnreachable bool) {
-	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ms.ctx, query.CheckTimeout)
 	defer cancel()
 	ms.fetchWatch.beginCheck(ms.cfg.fetchMaxWait)
 	names := ms.cfg.Topics
@@ -135,7 +135,7 @@ func (ms *membership) restartJoinClock() {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	if !ms.joiningSince.IsZero() {
-		ms.joiningSince = time.Now().Add(sources.CheckInterval)
+		ms.joiningSince = time.Now().Add(query.CheckInterval)
 	}
 }
 
@@ -145,11 +145,11 @@ var errRebalancing = errors.New("the group is waiting for a slow or dead member,
 func (ms *membership) checkGroup() error {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
-	if since := ms.joiningSince; !since.IsZero() && time.Since(since) >= sources.CheckTimeout {
+	if since := ms.joiningSince; !since.IsZero() && time.Since(since) >= query.CheckTimeout {
 		return fmt.Errorf("the member has been joining its group for %v: %w", time.Since(since).Round(time.Second), cmp.Or(ms.groupErr, errRebalancing))
 	}
 	for _, since := range ms.starting {
-		if time.Since(since) >= sources.CheckTimeout {
+		if time.Since(since) >= query.CheckTimeout {
 			return errors.New("the offsets of newly assigned partitions are still unknown: an open transaction has some, or the group coordinator does not respond")
 		}
 	}
@@ -165,7 +165,7 @@ func (ms *membership) checkPartitions(ctx context.Context) error {
 	ends, err := ms.listOwned(ctx, ms.cfg.isolationLevel, request.Latest, all)
 	listing.Wait()
 	var heldErr error
-	patience := max(sources.CheckTimeout, ms.longestFetchWait())
+	patience := max(query.CheckTimeout, ms.longestFetchWait())
 	ms.mu.Lock()
 	isPolling := ms.interruptPoll != nil && !ms.inCallback
 	isStarved := isPolling && time.Since(ms.pollSince) >= patience
@@ -228,7 +228,7 @@ func (a *assignment) checkHeld() error {
 // checkSessionTimeout warns if a call may outlast the session of a KIP-848 member. kgo sends
 // heartbeats while the member finishes a call for one reassignment, but not once a second has begun.
 func (ms *membership) checkSessionTimeout() {
-	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ms.ctx, query.CheckTimeout)
 	defer cancel()
 	const (
 		key          = "consumer.session.timeout.ms"

@@ -8,13 +8,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/loop/sources"
+	"github.com/ktxn/ktxn/internal/kafka/query"
 )
 
 // fetchWatch tells when a health check would find nothing new. A check lists every partition three times,
 // which on 1,000 partitions adds up to 3 GB a day.
 //
-// A member looks up its topics and the end offsets of its partitions every sources.CheckInterval. While it has
+// A member looks up its topics and the end offsets of its partitions every query.CheckInterval. While it has
 // read all of them to the end and the fetch responses stay empty, it checks only every idleCheckInterval. Any
 // record, error, open transaction or missing response restores the short interval. A member without partitions,
 // or with a kgo.FetchMaxWait above maxSilence, saves less or nothing.
@@ -50,7 +50,7 @@ const (
 	maxSilence = 2 * time.Second
 	// settleTime is how long after a change checks are never skipped. It outlasts kgo's backoff for a failing
 	// partition, during which kgo fetches only the others.
-	settleTime = 2 * sources.CheckInterval
+	settleTime = 2 * query.CheckInterval
 	// idleCheckInterval is how often even an idle member is checked. That finds what no fetch shows, such as the
 	// deletion of a topic that only other members read.
 	idleCheckInterval = 5 * time.Minute

@@ -10,7 +10,6 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
-	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
 const (
@@ -44,7 +43,7 @@ func (s *Source) FitsGaps(o scheduler.Offset) (fits bool) {
 // describeMetadataLimit reads the limit for metadata from the coordinator's settings. That needs DESCRIBE_CONFIGS on
 // the cluster. Without that ACL, lowerMetadataLimit finds a limit.
 func (ms *membership) describeMetadataLimit() {
-	ctx, cancel := context.WithTimeout(ms.ctx, sources.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ms.ctx, query.CheckTimeout)
 	defer cancel()
 	node, err := ms.tc.Coordinator(ctx, transport.GroupCoordinator(ms.cfg.Group))
 	if err != nil {

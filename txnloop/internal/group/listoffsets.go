@@ -8,9 +8,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/member"
-	"github.com/ktxn/ktxn/internal/loop/sources"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -23,7 +23,7 @@ type listed struct {
 // listUntilKnown repeats listOffsets for a few seconds, and deletes from timestamps the partitions that it has found.
 // Running out of time is not an error. A request for the newest timestamp is sent only once, and is always deleted.
 func (ms *membership) listUntilKnown(ctx context.Context, timestamps map[partitionKey]int64) (map[partitionKey]listed, error) {
-	bounded, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
+	bounded, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
 	all := make(map[partitionKey]listed)
 	for failures := 1; len(timestamps) > 0; failures++ {

@@ -13,9 +13,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
-	"github.com/ktxn/ktxn/internal/loop/sources"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -138,7 +138,7 @@ func (h hooks) OnGroupManageError(err error) {
 		topics = slices.Collect(maps.Keys(ms.knownIDs))
 	}
 	ms.mu.Unlock()
-	err = sources.NameReadACL(ms.ctx, ms.tc, ms.tc.RetryLogin(err), ms.cfg.Group, topics)
+	err = query.NameReadACL(ms.ctx, ms.tc, ms.tc.RetryLogin(err), ms.cfg.Group, topics)
 	if errors.Is(err, kerr.InconsistentGroupProtocol) {
 		err = fmt.Errorf("the group's members have no balancer in common: pass kgo.Balancers to ConsumerGroup with one that the others use, such as kgo.RangeBalancer(): %w", err)
 	}

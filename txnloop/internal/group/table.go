@@ -8,11 +8,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kerr"
 
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/changelog"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
-	"github.com/ktxn/ktxn/internal/loop/sources"
 )
 
 // anyCheckpoint is a placeholder with the size of a checkpoint, for measuring metadata before the real one is known.
@@ -35,7 +35,7 @@ func (s *Source) ConfirmStart(ctx context.Context, id scheduler.PartitionID) err
 	if ms == nil {
 		return errRevoked
 	}
-	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
 	now, err := ms.fetchStored(ctx, keyOf(id))
 	if err != nil {

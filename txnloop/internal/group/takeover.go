@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/loop/sources"
@@ -36,7 +37,7 @@ func (s *Source) transactionalIDsOf(topic string, index int32) *sources.IDs {
 // coordinator. Brokers before Kafka 3.0 cannot tell, so all of their IDs are returned. The IDs that are known
 // to have an open transaction come first, so that they do not queue behind those of an unreachable coordinator.
 func (s *Source) mayBeOpen(ctx context.Context, ids []string) []string {
-	ctx, cancel := context.WithTimeout(ctx, sources.CheckTimeout)
+	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
 	req := request.DescribeTransactions(ids...)
 	hasNone := make(map[string]bool, len(ids))

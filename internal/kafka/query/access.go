@@ -1,22 +1,20 @@
-package sources
+package query
 
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // Require returns an error that names the missing ACLs if the user lacks op on every one of the topics. One permitted
 // topic is enough to pass.
 func Require(ctx context.Context, tc *transport.Client, op kmsg.ACLOperation, topics ...string) error {
-	forbidden, err := query.Forbidden(ctx, tc, op, topics...)
+	forbidden, err := Forbidden(ctx, tc, op, topics...)
 	if err != nil {
 		return err
 	}
@@ -48,29 +46,8 @@ func NameReadACL(ctx context.Context, tc *transport.Client, err error, group str
 	if named == err { //nolint:errorlint // identity comparison: err names its ACL already
 		return err
 	}
-	if forbidden, _ := query.Forbidden(ctx, tc, kmsg.ACLOperationRead, topics...); len(forbidden) > 0 {
+	if forbidden, _ := Forbidden(ctx, tc, kmsg.ACLOperationRead, topics...); len(forbidden) > 0 {
 		return deniedEach(err, kmsg.ACLOperationRead, forbidden)
 	}
 	return named
 }
-
-// NameIDsACL rewords an authorization error for one of a loop's transactional IDs, because an ACL on
-// that ID alone would not help. base is what they all begin with, without the slash.
-func NameIDsACL(err error, base string) error {
-	if !errors.Is(err, kerr.TransactionalIDAuthorizationFailed) {
-		return err
-	}
-	return &idsError{base + "/", err}
-}
-
-// idsError names the prefixed ACL that a loop's transactional IDs need.
-type idsError struct {
-	prefix string
-	err    error
-}
-
-func (e *idsError) Error() string {
-	return fmt.Sprintf("missing WRITE ACL on the transactional IDs with the prefix %q: %v", e.prefix, kerr.TransactionalIDAuthorizationFailed)
-}
-
-func (e *idsError) Unwrap() error { return e.err }
