@@ -70,12 +70,12 @@ func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]membe
 	return spans, nil
 }
 
-// startsAtEarliest is protocol.startsAtEarliest, but reads the group's setting at most once a minute. The
+// startsAtEarliest is [groupconfig.Reader.StartsAtEarliest], but reads the group's setting at most once a minute. The
 // ACL for that is optional, and brokers log each denial.
 func (s *source) startsAtEarliest(ctx context.Context) bool {
 	l := &s.lookups
 	if time.Since(l.readAt) >= time.Minute {
-		isEarliest := s.proto.startsAtEarliest(ctx)
+		isEarliest := s.proto.settings.StartsAtEarliest(ctx)
 		if ctx.Err() == nil {
 			l.startsAtEarliest = isEarliest
 			l.readAt = time.Now()

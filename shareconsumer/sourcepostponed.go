@@ -116,7 +116,7 @@ func (w *windowWatch) refreshWindow(ctx context.Context, s *source) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
-	if window, responded := s.proto.groupSetting(ctx, windowSetting); responded {
+	if window, responded := s.proto.settings.Int(ctx, windowSetting); responded {
 		w.window = cmp.Or(window, defaultWindow)
 		w.readAt = time.Now()
 	}

@@ -1,0 +1,41 @@
+// Package groupconfig reads the settings of a share group, and knows Kafka's defaults for them.
+package groupconfig
+
+import (
+	"context"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+)
+
+// Resource is the resource type of a group's configuration.
+const Resource kmsg.ConfigResourceType = 32
+
+// Reader reads the settings of one group. Each call queries a broker.
+type Reader struct {
+	tc    *transport.Client
+	group string
+}
+
+// NewReader returns a reader of a group's settings.
+func NewReader(tc *transport.Client, group string) Reader { return Reader{tc, group} }
+
+// Describe returns the named settings of the group, or all if there are no keys.
+// If the request itself fails, the settings are nil. If a broker responds with an error for the group, they
+// are not nil. That error has not been retried, even if it is transient, so a caller may want to retry it.
+func (r Reader) Describe(ctx context.Context, keys ...string) (query.Settings, error) {
+	return query.DescribeConfigs(ctx, r.tc, transport.AnyNode(), Resource, r.group, keys...)
+}
+
+// StartsAtEarliest reports whether the group's share.auto.offset.reset is earliest. It returns false if
+// the setting cannot be read, for example without the DESCRIBE_CONFIGS ACL.
+//
+// Callers need it for a partition that the group has not read yet. With earliest, the group will deliver the records
+// that are already there, so they count as backlog, and the claim log's baseline is the start of the partition.
+func (r Reader) StartsAtEarliest(ctx context.Context) bool {
+	settings, _ := r.Describe(ctx, offsetReset.Name)
+	value := settings[offsetReset.Name].Value
+	return value != nil && *value == "earliest"
+}
