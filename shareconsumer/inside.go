@@ -1,12 +1,9 @@
 package shareconsumer
 
-import (
-	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/loop/member"
-	"github.com/ktxn/ktxn/internal/loop/sources"
-)
+import "github.com/ktxn/ktxn/internal/door"
 
-// This file is what the rest of the module may use of the package: see package door.
+// This file is what the rest of the module may use of the package: see package door. inside_source.go has what
+// only the source of a loop or sink needs.
 
 type (
 	backDoor = door.To[opener]
@@ -18,16 +15,6 @@ type (
 var _, _ = new(Consumer).backDoor, new(Record).recordDoor
 
 func (opener) Open(c *Consumer) *inside { return (*inside)(&c.proto) }
-
-// OpenSource makes a new consumer the source of a loop or sink, which then owns it. It checks that the group
-// can be read, and does not join it. After an error, the consumer is closed.
-func (pr *inside) OpenSource(contexts *member.Contexts, cfg sources.ShareConfig) (*source, error) {
-	s := &source{proto: (*protocol)(pr), txns: pr.txns, cfg: cfg, contexts: contexts}
-	if err := s.open(contexts.Run); err != nil {
-		return nil, err
-	}
-	return s, nil
-}
 
 // AsRead returns recs with each of the consumer's records as it was fetched, even if the application has since
 // changed its topic, partition or offset. Such a copy may be modified in turn. It shares the given record's

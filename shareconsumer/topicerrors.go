@@ -62,14 +62,3 @@ func (pr *protocol) cachedTopicError() error {
 	}
 	return nil
 }
-
-// topicErrors returns an error that names each topic whose lookup has failed, or nil.
-func topicErrors(topics map[string]query.Topic) error {
-	var errs []error
-	for _, name := range slices.Sorted(maps.Keys(topics)) {
-		if err := topics[name].Err; err != nil {
-			errs = append(errs, fmt.Errorf("topic %q cannot be read: %w", name, err))
-		}
-	}
-	return errors.Join(errs...)
-}

@@ -65,6 +65,17 @@ func (t *transactions) hasInDoubt() bool { return t.claims != nil && len(t.claim
 // log yet. mu is held.
 func (t *transactions) hasNewInDoubt() bool { return t.claims != nil && t.claims.hasNewInDoubt }
 
+// checkClaimLog returns why Poll keeps waiting for the claim log, or nil. It is for a loop's health checks. mu is held.
+func (t *transactions) checkClaimLog() error {
+	if t.claims == nil {
+		return nil
+	}
+	if err := t.claims.checkReason(); err != nil {
+		return err
+	}
+	return t.claims.awaitedClaim()
+}
+
 // hasFound reports whether the finder has dropped records for the source. Poll then returns even without
 // records, so that the source can take them. mu is held.
 func (t *transactions) hasFound() bool { return t.finder() != nil && len(t.finder().found) > 0 }

@@ -13,6 +13,7 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/sharesource"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -20,7 +21,7 @@ import (
 // atLeastOnce is the member.Destination that writes output outside of transactions, and acknowledges its
 // input afterward.
 type atLeastOnce struct {
-	source       shareSource
+	source       *sharesource.Source
 	producer     *patientProducer
 	log          kgo.Logger
 	deadLettered deadLetterSet
@@ -40,7 +41,7 @@ type writes struct {
 
 func newWrites() *writes { return &writes{idle: make(chan struct{}, 1)} }
 
-func newAtLeastOnce(nc *netclient.Client, maxBuffered int64, source shareSource, log kgo.Logger) (*atLeastOnce, error) {
+func newAtLeastOnce(nc *netclient.Client, maxBuffered int64, source *sharesource.Source, log kgo.Logger) (*atLeastOnce, error) {
 	// The module's producer needs a session, hence a kgo client: with the settings and hooks of the
 	// netclient. The hooks do not see its creation, since they may allow only one client.
 	hooks := kgo.WithHooks(door.Of(nc).EventHooks()...)

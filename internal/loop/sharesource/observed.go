@@ -1,4 +1,4 @@
-package shareconsumer
+package sharesource
 
 import (
 	"context"
@@ -6,9 +6,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
@@ -16,11 +17,14 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
-func (s *source) Group() string { return s.proto.group }
+// Group returns the name of the share group.
+func (s *Source) Group() string { return s.group }
 
-func (s *source) Transport() *transport.Client { return s.proto.tc }
+// Transport returns the implementation of the member's netclient.
+func (s *Source) Transport() *transport.Client { return s.tc }
 
-func (s *source) Generation() int32 { return s.proto.groupMetadata().MemberEpoch }
+// Generation returns the member epoch.
+func (s *Source) Generation() int32 { return s.consumer.GroupMetadata().MemberEpoch }
 
 // backlogLookups is what Unfetched remembers between its calls.
 type backlogLookups struct {
@@ -38,9 +42,9 @@ type backlogLookups struct {
 // Brokers store a partition's start offset late, so it may point to a record that was finished long ago.
 // The backlog is therefore taken to be the last offsets, as many as the lag. The ends are read after the
 // lag: records that arrive in between then make the span begin too late, and never at a finished record.
-func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]member.Span, error) {
+func (s *Source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]member.Span, error) {
 	spans := make(map[scheduler.PartitionID]member.Span)
-	accepted, isPolling := s.acceptedBelow()
+	accepted, isPolling := door.Of(s.consumer).AcceptedBelow()
 	hasPolled := s.lookups.sawPoll.Swap(false)
 	if hasPolled || isPolling {
 		return spans, nil
@@ -53,17 +57,18 @@ func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]membe
 	for id := range lags {
 		lagging[id.Topic] = append(lagging[id.Topic], id.Index)
 	}
-	ends, err := request.ListOffsets(request.Latest, request.ReadUncommitted, request.Topics(lagging)...).RequestWith(ctx, s.proto.tc.LookupClient())
+	ends, err := request.ListOffsets(request.Latest, request.ReadUncommitted, request.Topics(lagging)...).RequestWith(ctx, s.tc.LookupClient())
 	if err != nil {
 		return nil, err
 	}
 	for _, t := range ends.Topics {
 		for _, p := range t.Partitions {
 			id := scheduler.PartitionID{Topic: t.Topic, Index: p.Partition}
+			acceptedBelow := accepted[coordinator.Partition{Topic: t.Topic, Index: p.Partition}]
 			hasRecords := p.ErrorCode == 0 && p.Offset > 0
-			isPositionKnown := lags[id] != unknownLag || accepted[id] > 0
+			isPositionKnown := lags[id] != unknownLag || acceptedBelow > 0
 			if hasRecords && (isPositionKnown || s.startsAtEarliest(ctx)) {
-				spans[id] = member.Span{From: max(accepted[id], p.Offset-lags[id]), To: p.Offset}
+				spans[id] = member.Span{From: max(acceptedBelow, p.Offset-lags[id]), To: p.Offset}
 			}
 		}
 	}
@@ -72,10 +77,10 @@ func (s *source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]membe
 
 // startsAtEarliest is [groupconfig.Reader.StartsAtEarliest], but reads the group's setting at most once a minute. The
 // ACL for that is optional, and brokers log each denial.
-func (s *source) startsAtEarliest(ctx context.Context) bool {
+func (s *Source) startsAtEarliest(ctx context.Context) bool {
 	l := &s.lookups
 	if time.Since(l.readAt) >= time.Minute {
-		isEarliest := s.proto.settings.StartsAtEarliest(ctx)
+		isEarliest := s.settings.StartsAtEarliest(ctx)
 		if ctx.Err() == nil {
 			l.startsAtEarliest = isEarliest
 			l.readAt = time.Now()
@@ -88,8 +93,8 @@ func (s *source) startsAtEarliest(ctx context.Context) bool {
 const unknownLag = math.MaxInt64
 
 // lags returns the lag of the assigned partitions that have any. Kafka 4.1 reports none.
-func (s *source) lags(ctx context.Context) (map[scheduler.PartitionID]int64, error) {
-	res := s.proto.tc.Lookup().Do(ctx, query.ShareGroupOffsetsCall(s.proto.group))
+func (s *Source) lags(ctx context.Context) (map[scheduler.PartitionID]int64, error) {
+	res := s.tc.Lookup().Do(ctx, query.ShareGroupOffsetsCall(s.group))
 	if res.Err != nil {
 		return nil, res.Err
 	}
@@ -111,46 +116,17 @@ func (s *source) lags(ctx context.Context) (map[scheduler.PartitionID]int64, err
 	return lags, nil
 }
 
-// acceptedBelow returns the offset after each partition's last record whose acceptance is yet to reach the
-// broker. That waits for a fetch or for ackDelay, so the lag may still include the member's last commit.
-// isPolling reports whether a poll is waiting for records.
-func (s *source) acceptedBelow() (_ map[scheduler.PartitionID]int64, isPolling bool) {
-	s.proto.mu.Lock()
-	defer s.proto.mu.Unlock()
-	below := make(map[scheduler.PartitionID]int64)
-	s.eachAcquired(func(id scheduler.PartitionID, r *lockedRecord) {
-		if r.acked && r.status == kgo.AckAccept {
-			below[id] = max(below[id], r.offset+1)
-		}
-	})
-	return below, s.proto.pollsWaiting > 0
-}
-
 // Heads returns each partition's first record that is locked and not acknowledged, even if Poll has yet to
 // return it. The records are empty, and only for AsRead.
-func (s *source) Heads() map[scheduler.PartitionID]scheduler.Head[*Record] {
-	s.proto.mu.Lock()
-	defer s.proto.mu.Unlock()
+func (s *Source) Heads() map[scheduler.PartitionID]scheduler.Head[*Record] {
 	heads := make(map[scheduler.PartitionID]scheduler.Head[*Record])
-	now := s.proto.now()
-	s.eachAcquired(func(id scheduler.PartitionID, r *lockedRecord) {
-		head, ok := heads[id]
-		isLowest := !ok || r.offset < head.Offset
-		if isLowest && r.isUnacked() && r.deadline.After(now) {
-			heads[id] = scheduler.Head[*Record]{Record: new(r.forApplication(new(kgo.Record))), Offset: r.offset}
-		}
-	})
+	for p, r := range door.Of(s.consumer).Heads() {
+		_, offset := door.Of(s.consumer).PlaceOf(r)
+		heads[partitionID(p)] = scheduler.Head[*Record]{Record: r, Offset: offset}
+	}
 	return heads
 }
 
-// eachAcquired calls fn for the records of all unfinished acquisitions. mu is held.
-func (s *source) eachAcquired(fn func(scheduler.PartitionID, *lockedRecord)) {
-	for _, n := range s.proto.nodes {
-		for acq := range n.session.acquisitions {
-			id := scheduler.PartitionID{Topic: acq.partition.topic, Index: acq.partition.key.partition}
-			for i := range acq.recs {
-				fn(id, &acq.recs[i])
-			}
-		}
-	}
+func partitionID(p coordinator.Partition) scheduler.PartitionID {
+	return scheduler.PartitionID{Topic: p.Topic, Index: p.Index}
 }

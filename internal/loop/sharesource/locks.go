@@ -1,8 +1,9 @@
-package shareconsumer
+package sharesource
 
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -13,35 +14,34 @@ import (
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/share/claimlog"
 	"github.com/ktxn/ktxn/internal/share/groupconfig"
 )
 
-// LockOf returns the state of a record's lock and, if it is held, for how much longer. A lock counts as
-// expiring once a tenth of its duration remains, which never happens while locks are being renewed.
+// LockOf returns the state of a record's lock and, if it is held, for how much longer.
 // The member forgets a record for which LockOf returns Returned.
-func (s *source) LockOf(r *Record) (scheduler.Lock, time.Duration) {
-	s.proto.mu.Lock()
-	defer s.proto.mu.Unlock()
-	l := r.lock
-	left := l.deadline.Sub(s.proto.now()) - l.from.lockDuration/10
+func (s *Source) LockOf(r *Record) (scheduler.Lock, time.Duration) {
+	left, isReturned := door.Of(s.consumer).CheckLock(r)
 	switch {
-	case l.stage == done && !l.acked && !l.redelivered:
-		// Its transaction was aborted after the lock was lost, or a fetch detected the expiry.
-		return scheduler.Expiring, 0
-	case l.stage != delivered:
-		l.withMember = false
+	case isReturned:
 		return scheduler.Returned, 0
-	case r.wasStaged: // after an abort, the member has polled the record again, as another Record
-		return scheduler.Returned, 0
-	case left <= 0 || l.from.lost():
+	case left == 0:
 		return scheduler.Expiring, 0
 	}
 	return scheduler.Held, left
 }
 
+// place identifies a record across its deliveries.
+type place struct {
+	partition claimlog.Partition
+	offset    int64
+}
+
+var errDropped = errors.New("the share group dropped the record before any transaction committed it, at its delivery limit or by an offset reset")
+
 // Release releases the records that the group will deliver again. It keeps and returns the others: those
 // in their last delivery, and those that the group has dropped already.
-func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record]) (last []scheduler.Rejection[*Record]) {
+func (s *Source) Release(ctx context.Context, recs []scheduler.Rejection[*Record]) (last []scheduler.Rejection[*Record]) {
 	all := make([]*Record, len(recs))
 	for i, r := range recs {
 		all[i] = r.Record
@@ -55,8 +55,9 @@ func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 		if state == scheduler.Returned {
 			continue
 		}
-		at := r.Record.lock.place()
-		wasDropped := r.Record.lock.from.wasDropped
+		var at place
+		at.partition, at.offset = door.Of(s.consumer).PlaceOf(r.Record)
+		wasDropped := door.Of(s.consumer).WasDropped(r.Record)
 		willBeRedelivered := int64(r.Record.DeliveryCount()) < limit && !wasDropped
 		switch {
 		case willBeRedelivered, isLast[at]:
@@ -75,46 +76,33 @@ func (s *source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 	return last
 }
 
-func (s *source) ReleaseUnpolled() { s.proto.standBy() }
+// ReleaseUnpolled carries out [scheduler.ReleaseUnpolled].
+func (s *Source) ReleaseUnpolled() { door.Of(s.consumer).StandBy() }
 
-// standBy releases the untouched records that no poll has returned, and sends all acknowledgements
-// without waiting for a fetch. It lasts until the next poll, because a fetch that is in flight or a read
-// of the claim log may buffer more records.
-func (pr *protocol) standBy() {
-	pr.mu.Lock()
-	defer pr.unlockAndNotify()
-	pr.standingBy = true
-	pr.releaseUnwanted()
-	pr.sendPending()
-}
-
-func (s *source) Finished(ctx context.Context, recs []*Record) (committed, forgotten []*Record) {
-	return s.txns.finished(ctx, recs)
+// Finished returns those of recs that the claim log lists as committed, and those whose fate it has forgotten.
+func (s *Source) Finished(ctx context.Context, recs []*Record) (committed, forgotten []*Record) {
+	return door.Of(s.consumer).Finished(ctx, recs)
 }
 
 // Drop releases those of recs that are still locked, whatever their delivery count, and waits for the results.
-func (s *source) Drop(ctx context.Context, recs []*Record) {
-	s.proto.mu.Lock()
-	for _, r := range recs {
-		r.lock.withMember = false
-	}
-	s.proto.mu.Unlock()
+func (s *Source) Drop(ctx context.Context, recs []*Record) {
+	door.Of(s.consumer).Abandon(recs)
 	s.MarkAcks(kgo.AckRelease, s.StillLocked(recs))
 	_ = s.FlushAcks(ctx) // otherwise they are redelivered when their locks expire
 }
 
 // learnDeliveryLimit reads how often the group delivers a record, but only if one of recs was
 // delivered before, since the limit is at least 2. If no broker responds, the last value stays.
-func (s *source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
+func (s *Source) learnDeliveryLimit(ctx context.Context, recs []*Record) {
 	if !slices.ContainsFunc(recs, func(r *Record) bool { return r.DeliveryCount() > 1 }) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	limit, responded := s.proto.settings.DeliveryLimit(ctx)
+	limit, responded := s.settings.DeliveryLimit(ctx)
 	if responded {
 		s.deliveryLimit.Store(limit)
-		s.proto.keepFrom(limit)
+		door.Of(s.consumer).KeepFrom(limit)
 	}
 }
 
@@ -129,14 +117,14 @@ const (
 // Peek finds a record for a probe when the group delivers none. A broker locks records within a window
 // that begins at the oldest unfinished one. If one member has only a failing record and the others
 // finish the rest of the window, no member gets a record to compare it with.
-func (s *source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Peeked[*Record]) {
+func (s *Source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Peeked[*Record]) {
 	if time.Since(s.peekedAt) < peekInterval {
 		return peeked
 	}
 	s.peekedAt = time.Now()
 	ctx, cancel := context.WithTimeout(ctx, peekTimeout)
 	defer cancel()
-	window, _ := s.proto.settings.Int(ctx, windowSetting)
+	window, _ := s.settings.Int(ctx, windowSetting)
 	at := behind.Offset + cmp.Or(window, defaultWindow)
 	cl, err := kgo.NewClient(append(door.Of(s.cfg.Client).Settings(),
 		kgo.WithContext(ctx), kgo.DisableClientMetrics(), kgo.DisableFetchSessions(), kgo.FetchIsolationLevel(kgo.ReadCommitted()),
@@ -152,9 +140,8 @@ func (s *source) Peek(ctx context.Context, behind *Record) (peeked scheduler.Pee
 		if len(recs) == 0 || recs[0].Offset < at { // the partition ends within the window
 			return peeked
 		}
-		recs = slices.DeleteFunc(recs, func(r *kgo.Record) bool { return replaytag.IsForOther(r, s.proto.group) })
+		recs = slices.DeleteFunc(recs, func(r *kgo.Record) bool { return replaytag.IsForOther(r, s.group) })
 	}
-	r := &Record{Record: recs[rand.IntN(len(recs))]}
-	s.proto.hooks.readDirectly([]*Record{r})
+	r := door.Of(s.consumer).ReadDirectly(recs[rand.IntN(len(recs))])
 	return scheduler.Peeked[*Record]{Record: r, Offset: r.Offset}
 }

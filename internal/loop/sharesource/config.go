@@ -1,4 +1,4 @@
-package sources
+package sharesource
 
 import (
 	"errors"
@@ -13,8 +13,8 @@ import (
 // aborted ones processed.
 var ErrGroupNotSetUp = errors.New("the share group is not set up")
 
-// ShareConfig configures a share consumer as the source of a member.
-type ShareConfig struct {
+// Config configures a share consumer as the source of a member.
+type Config struct {
 	Client *netclient.Client
 	// Pattern, if set, selects the topics.
 	Pattern         *regexp.Regexp

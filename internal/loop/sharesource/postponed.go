@@ -1,4 +1,4 @@
-package shareconsumer
+package sharesource
 
 import (
 	"cmp"
@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
@@ -39,7 +40,7 @@ type standstill struct {
 }
 
 // watchPostponements reports postponed records that run into Kafka's limits, until ctx is done.
-func (s *source) watchPostponements(ctx context.Context) {
+func (s *Source) watchPostponements(ctx context.Context) {
 	var watch windowWatch
 	for wait.Sleep(ctx, query.CheckInterval) {
 		postponed := s.cfg.Postponements()
@@ -52,10 +53,8 @@ func (s *source) watchPostponements(ctx context.Context) {
 	s.reportIfBeyondLock(s.cfg.Postponements().Longest) // a process that stops before its first check costs a delivery too
 }
 
-func (s *source) reportIfBeyondLock(delay time.Duration) {
-	s.proto.mu.Lock()
-	lockDuration := s.proto.lockDuration
-	s.proto.mu.Unlock()
+func (s *Source) reportIfBeyondLock(delay time.Duration) {
+	lockDuration := door.Of(s.consumer).LockDuration()
 	if lockDuration > 0 && delay > lockDuration {
 		s.cfg.OnLongPostponement(delay, lockDuration)
 	}
@@ -63,7 +62,7 @@ func (s *source) reportIfBeyondLock(delay time.Duration) {
 
 // check returns the error of the first idle partition that is blocked, or nil. It sends no request unless some partition has
 // stood still for blockedAfter.
-func (w *windowWatch) check(ctx context.Context, s *source, idle []scheduler.IdlePartition) error {
+func (w *windowWatch) check(ctx context.Context, s *Source, idle []scheduler.IdlePartition) error {
 	current := make(map[scheduler.IdlePartition]standstill, len(idle))
 	var overdue []scheduler.IdlePartition
 	for _, p := range idle {
@@ -90,7 +89,7 @@ func (w *windowWatch) check(ctx context.Context, s *source, idle []scheduler.Idl
 
 // markBlocked sets and logs the error of each partition that reaches beyond the window. The next check repeats a lookup that
 // has failed, and watchHealth reports an outage.
-func (w *windowWatch) markBlocked(ctx context.Context, s *source, partitions []scheduler.IdlePartition) {
+func (w *windowWatch) markBlocked(ctx context.Context, s *Source, partitions []scheduler.IdlePartition) {
 	ends := s.stableEnds(ctx, partitions)
 	w.refreshWindow(ctx, s)
 	if w.window == 0 {
@@ -101,36 +100,36 @@ func (w *windowWatch) markBlocked(ctx context.Context, s *source, partitions []s
 			continue
 		}
 		still := w.standstills[p]
-		still.err = errPartition(p.Partition.Topic, p.Partition.Index, fmt.Errorf(
-			"offset %d is postponed, and blocks the records from offset %d on (%s): use a consumer group for long delays",
-			p.Oldest, p.Oldest+w.window, windowSetting))
+		still.err = fmt.Errorf(
+			"partition %d of topic %q: offset %d is postponed, and blocks the records from offset %d on (%s): use a consumer group for long delays",
+			p.Partition.Index, p.Partition.Topic, p.Oldest, p.Oldest+w.window, windowSetting)
 		w.standstills[p] = still
-		s.proto.log.Log(kgo.LogLevelWarn, "a postponed record blocks its partition", "group", s.proto.group, "err", still.err)
+		s.tc.Logger().Log(kgo.LogLevelWarn, "a postponed record blocks its partition", "group", s.group, "err", still.err)
 	}
 }
 
 // refreshWindow reads the size of the window at most once a minute. The ACL for that is optional, and brokers log each denial.
-func (w *windowWatch) refreshWindow(ctx context.Context, s *source) {
+func (w *windowWatch) refreshWindow(ctx context.Context, s *Source) {
 	if time.Since(w.readAt) < time.Minute {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
-	if window, responded := s.proto.settings.Int(ctx, windowSetting); responded {
+	if window, responded := s.settings.Int(ctx, windowSetting); responded {
 		w.window = cmp.Or(window, defaultWindow)
 		w.readAt = time.Now()
 	}
 }
 
 // stableEnds returns the last stable offsets of those partitions whose leaders respond.
-func (s *source) stableEnds(ctx context.Context, partitions []scheduler.IdlePartition) map[scheduler.PartitionID]int64 {
+func (s *Source) stableEnds(ctx context.Context, partitions []scheduler.IdlePartition) map[scheduler.PartitionID]int64 {
 	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
 	byTopic := make(map[string][]int32)
 	for _, p := range partitions {
 		byTopic[p.Partition.Topic] = append(byTopic[p.Partition.Topic], p.Partition.Index)
 	}
-	resp, _ := request.ListOffsets(request.Latest, request.ReadCommitted, request.Topics(byTopic)...).RequestWith(ctx, s.proto.tc.LookupClient())
+	resp, _ := request.ListOffsets(request.Latest, request.ReadCommitted, request.Topics(byTopic)...).RequestWith(ctx, s.tc.LookupClient())
 	if resp == nil {
 		return nil
 	}

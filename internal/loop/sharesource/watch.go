@@ -1,4 +1,4 @@
-package shareconsumer
+package sharesource
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
@@ -28,7 +29,7 @@ const matchInterval = 30 * time.Second
 
 // subscribeMatching keeps the consumer subscribed to the topics that match, because a share group
 // knows topics only by name.
-func (s *source) subscribeMatching(ctx context.Context) {
+func (s *Source) subscribeMatching(ctx context.Context) {
 	var subscribed []string
 	var delay time.Duration
 	for wait.Sleep(ctx, delay) {
@@ -47,17 +48,17 @@ func (s *source) subscribeMatching(ctx context.Context) {
 		delay = matchInterval
 		if !slices.Equal(topics, subscribed) {
 			subscribed = topics
-			s.proto.subscribe(topics...)
+			s.consumer.Subscribe(topics...)
 		}
 	}
 }
 
 // matchingTopics returns the sorted topics that match the pattern, except for internal topics, the
 // dead-letter topic and the claim log.
-func (s *source) matchingTopics(ctx context.Context) ([]string, error) {
-	all, err := query.LookUpTopics(ctx, s.proto.tc, nil)
+func (s *Source) matchingTopics(ctx context.Context) ([]string, error) {
+	all, err := query.LookUpTopics(ctx, s.tc, nil)
 	maps.DeleteFunc(all, func(name string, t query.Topic) bool {
-		isReserved := strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == s.proto.cfg.claimLog
+		isReserved := strings.HasPrefix(name, "__") || name == s.cfg.DeadLetterTopic || name == door.Of(s.consumer).ClaimLog()
 		return t.Err != nil || isReserved || !s.cfg.Pattern.MatchString(name)
 	})
 	return slices.Sorted(maps.Keys(all)), err
@@ -67,11 +68,11 @@ func (s *source) matchingTopics(ctx context.Context) ([]string, error) {
 //
 // A Poll that is already waiting checks a new topic only when a record of it arrives. An idle topic would
 // never be searched, and a busy one would get its baseline after its first records were fetched.
-func (s *source) prepareFinder(ctx context.Context, topics []string) error {
-	if s.txns.finder() == nil || len(topics) == 0 {
+func (s *Source) prepareFinder(ctx context.Context, topics []string) error {
+	if !s.cfg.FindsDropped || len(topics) == 0 {
 		return nil
 	}
-	err := s.txns.claims.checkAhead(ctx, topics)
+	err := door.Of(s.consumer).CheckAhead(ctx, topics)
 	if s.IsPermanent(err) || member.IsPermanent(err) {
 		return nil // Poll repeats the check, and ends the member
 	}
@@ -86,11 +87,11 @@ const (
 
 // watchMembers aborts the open transactions of former members. When one leaves or is expelled, the
 // others get a new epoch.
-func (s *source) watchMembers(ctx context.Context) {
+func (s *Source) watchMembers(ctx context.Context) {
 	var sweptEpoch int32
 	var sweptAt time.Time
 	for wait.Sleep(ctx, epochInterval) {
-		epoch := s.proto.groupMetadata().MemberEpoch
+		epoch := s.consumer.GroupMetadata().MemberEpoch
 		isNewEpoch := epoch != sweptEpoch
 		isDue := isNewEpoch || time.Since(sweptAt) > sweepInterval
 		if epoch <= 0 || !isDue {
@@ -107,11 +108,11 @@ func (s *source) watchMembers(ctx context.Context) {
 
 // adoptOrphans starts the repair of markers that Kafka lost for former members. Nobody uses their
 // transactional IDs again, so their output would block readers forever.
-func (s *source) adoptOrphans(ctx context.Context) {
+func (s *Source) adoptOrphans(ctx context.Context) {
 	sources.AdoptOrphans(ctx, s.cfg.Client, markerrepair.Orphans{
-		Replaces: s.proto.groupMetadata().MemberID,
+		Replaces: s.consumer.GroupMetadata().MemberID,
 		IDs: func(ctx context.Context) ([]string, error) {
-			ids, err := s.proto.tc.TransactionalIDs(ctx)
+			ids, err := s.tc.TransactionalIDs(ctx)
 			if err != nil {
 				return nil, err
 			}
@@ -121,7 +122,7 @@ func (s *source) adoptOrphans(ctx context.Context) {
 }
 
 // sweep aborts the open transactions of former members, as far as their coordinators respond.
-func (s *source) sweep(ctx context.Context) {
+func (s *Source) sweep(ctx context.Context) {
 	open, listErr := s.openIDs(ctx)
 	sources.TakeOver(ctx, s.cfg.Client, func(ctx context.Context) ([]string, error) {
 		ids, err := s.ofFormerMembers(ctx, open)
@@ -131,7 +132,7 @@ func (s *source) sweep(ctx context.Context) {
 
 // openIDs returns the group's transactional IDs that have an open transaction. It may return some along
 // with an error.
-func (s *source) openIDs(ctx context.Context) (ids []string, _ error) {
+func (s *Source) openIDs(ctx context.Context) (ids []string, _ error) {
 	committer, err := txnsession.NewCommitter(s.cfg.Client)
 	if err != nil {
 		return nil, err
@@ -147,7 +148,7 @@ func (s *source) openIDs(ctx context.Context) (ids []string, _ error) {
 
 // ofFormerMembers returns those of the transactional IDs whose member has left the group. They must
 // have been listed before the call, or a member could join and begin a transaction in between.
-func (s *source) ofFormerMembers(ctx context.Context, ids []string) ([]string, error) {
+func (s *Source) ofFormerMembers(ctx context.Context, ids []string) ([]string, error) {
 	if len(ids) == 0 {
 		return nil, nil
 	}
@@ -155,7 +156,7 @@ func (s *source) ofFormerMembers(ctx context.Context, ids []string) ([]string, e
 	if err != nil {
 		return nil, err
 	}
-	self := s.proto.groupMetadata().MemberID
+	self := s.consumer.GroupMetadata().MemberID
 	return slices.DeleteFunc(ids, func(id string) bool {
 		// With more slashes, it is the ID of another group whose name begins like this one's.
 		rest, ours := strings.CutPrefix(id, s.cfg.IDPrefix+"/")
@@ -166,10 +167,10 @@ func (s *source) ofFormerMembers(ctx context.Context, ids []string) ([]string, e
 }
 
 // members returns the member IDs of the group.
-func (s *source) members(ctx context.Context) (map[string]bool, error) {
-	res := s.proto.tc.Lookup().Do(ctx, transport.Call{
-		Target: transport.GroupCoordinator(s.proto.group),
-		New:    func() kmsg.Request { return request.ShareGroupDescribe(s.proto.group) },
+func (s *Source) members(ctx context.Context) (map[string]bool, error) {
+	res := s.tc.Lookup().Do(ctx, transport.Call{
+		Target: transport.GroupCoordinator(s.group),
+		New:    func() kmsg.Request { return request.ShareGroupDescribe(s.group) },
 		Code: func(r kmsg.Response) (int16, string) {
 			for _, g := range r.(*kmsg.ShareGroupDescribeResponse).Groups {
 				return g.ErrorCode, ""
@@ -181,7 +182,7 @@ func (s *source) members(ctx context.Context) (map[string]bool, error) {
 		res.Err = fmt.Errorf("missing DESCRIBE ACL on a topic that another member reads: %w", res.Err)
 	}
 	if res.Err != nil {
-		return nil, fmt.Errorf("describing the members of group %q: %w", s.proto.group, res.Err)
+		return nil, fmt.Errorf("describing the members of group %q: %w", s.group, res.Err)
 	}
 	members := make(map[string]bool)
 	for _, m := range res.Resp.(*kmsg.ShareGroupDescribeResponse).Groups[0].Members {
@@ -191,7 +192,7 @@ func (s *source) members(ctx context.Context) (map[string]bool, error) {
 }
 
 // watchHealth reports why the member cannot fetch, from the second failed check in a row until one passes.
-func (s *source) watchHealth(ctx context.Context) {
+func (s *Source) watchHealth(ctx context.Context) {
 	ticker := time.NewTicker(query.CheckInterval)
 	defer ticker.Stop()
 	hadProblem := false
@@ -219,11 +220,11 @@ func (s *source) watchHealth(ctx context.Context) {
 
 // checkHealth returns why the member cannot fetch, or nil. op names the operation for the report, and
 // isUnreachable means that the topics could not be looked up at all.
-func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool, _ error) {
+func (s *Source) checkHealth(ctx context.Context) (op string, isUnreachable bool, _ error) {
 	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
-	names := s.proto.subscription()
-	topics, err := query.LookUpTopics(ctx, s.proto.tc, names)
+	names := door.Of(s.consumer).Subscription()
+	topics, err := query.LookUpTopics(ctx, s.tc, names)
 	switch {
 	case err != nil:
 		return "poll", true, sources.Unreachable(err)
@@ -232,55 +233,33 @@ func (s *source) checkHealth(ctx context.Context) (op string, isUnreachable bool
 	case sources.MissingTopics(topics) != nil:
 		return "find topics", false, sources.MissingTopics(topics)
 	}
-	s.proto.mu.Lock()
-	defer s.proto.mu.Unlock()
-	if err := s.txns.claims.checkReason(); err != nil {
-		return "poll", false, err
-	}
-	if err := s.awaitedClaim(); err != nil {
-		return "poll", false, err
-	}
-	// A leader's last error is current only while the consumer keeps trying.
-	isJoining := s.proto.epoch == 0 && s.hasPolled.Load()
-	if s.proto.pollsWaiting > 0 || isJoining {
-		if err := s.proto.waitReason(); err != nil && !errors.Is(err, errNotAssigned) {
-			return "poll", false, err
-		}
-	}
-	if err := s.proto.overdueResponse(); err != nil {
+	if err := door.Of(s.consumer).CheckFetching(s.hasPolled.Load()); err != nil {
 		return "poll", false, err
 	}
 	return "find topics", false, topicErrors(topics)
 }
 
-// awaitedClaim returns an error if a record has been in doubt since the last check. mu is held.
-func (s *source) awaitedClaim() error {
-	last := s.oldestInDoubt
-	s.oldestInDoubt = nil
-	if s.txns.hasInDoubt() {
-		s.oldestInDoubt = s.txns.claims.inDoubt[0]
+// topicErrors returns an error that names each topic whose lookup has failed, or nil.
+func topicErrors(topics map[string]query.Topic) error {
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(topics)) {
+		if err := topics[name].Err; err != nil {
+			errs = append(errs, fmt.Errorf("topic %q cannot be read: %w", name, err))
+		}
 	}
-	if last == nil || last != s.oldestInDoubt {
-		return nil
-	}
-	p := last.from.partition
-	return errPartition(p.topic, p.key.partition, fmt.Errorf(
-		"offset %d: %w: a transaction that claims it is still open, as after a member died, or the log cannot be read", last.offset, errInDoubt))
+	return errors.Join(errs...)
 }
 
 // Health returns the result of the last health checks, and the assigned partitions whose leader is known.
 // Their end offsets are unknown, and given as -1.
-func (s *source) Health() member.Health {
+func (s *Source) Health() member.Health {
 	s.healthMu.Lock()
 	h := member.Health{Joined: !s.unreachable, Err: s.problem, PostponedErr: s.postponedErr, Ends: make(map[scheduler.PartitionID]int64)}
 	s.healthMu.Unlock()
-	s.proto.mu.Lock()
-	defer s.proto.mu.Unlock()
-	h.Joined = h.Joined && s.proto.epoch > 0
-	for key := range s.proto.assignment {
-		if p := s.proto.partitions[key]; p != nil {
-			h.Ends[scheduler.PartitionID{Topic: p.topic, Index: key.partition}] = -1
-		}
+	assigned, isJoined := door.Of(s.consumer).Assignment()
+	h.Joined = h.Joined && isJoined
+	for _, p := range assigned {
+		h.Ends[partitionID(p)] = -1
 	}
 	return h
 }

@@ -1,69 +1,10 @@
 package shareconsumer
 
 import (
-	"cmp"
 	"context"
 	"math"
-	"slices"
 	"time"
-
-	"github.com/ktxn/ktxn/internal/loop/scheduler"
-	"github.com/ktxn/ktxn/internal/share/groupconfig"
 )
-
-// fetch polls without locking more records than the scheduler allows.
-func (s *source) fetch(ctx context.Context, f scheduler.Fetch) (Batch, error) {
-	pr := s.proto
-	locks := f.Locks
-	if f.OneFirst {
-		locks = 1
-	}
-	pr.limitLocks(locks)
-	pr.skipPartitions(f.Skip)
-	b, err := pr.poll(ctx, f.Records)
-	add := func(more Batch) {
-		b.Records = append(b.Records, more.Records...)
-		b.Errs = append(b.Errs, more.Errs...)
-	}
-	rest := f.Records - len(b.Records)
-	wantsRest := f.OneFirst && len(b.Records) > 0 && rest > 0
-	if wantsRest && !s.hasNearLimit(ctx, b.Records) && ctx.Err() == nil {
-		pr.limitLocks(rest)
-		pr.fetchAvailable()
-		add(pr.collect(ctx, rest))
-	}
-	if s.hasNearLimit(ctx, b.Records) {
-		// If one of them kills the process, another broker's record would lose a delivery in the buffer,
-		// and again after each restart. The scheduler can only order the records that it has.
-		pr.limitLocks(1)
-		add(pr.collect(ctx, math.MaxInt))
-	}
-	return b, err
-}
-
-// hasNearLimit reports whether any of recs is in its last or next-to-last delivery.
-//
-// It reads the delivery limit at the first redelivery that it sees. If that waited until a last delivery
-// ends in an outage, no broker would respond.
-func (s *source) hasNearLimit(ctx context.Context, recs []*Record) bool {
-	if s.deliveryLimit.Load() == 0 {
-		s.learnDeliveryLimit(context.WithoutCancel(ctx), recs)
-	}
-	return slices.ContainsFunc(recs, func(r *Record) bool { return s.deliveryOf(r) != scheduler.Early })
-}
-
-// deliveryOf returns how close a record is to the group's delivery limit.
-func (s *source) deliveryOf(r *Record) scheduler.Delivery {
-	count := int64(r.DeliveryCount())
-	limit := cmp.Or(s.deliveryLimit.Load(), groupconfig.DefaultDeliveryLimit)
-	switch {
-	case count <= 1 || count < limit-1:
-		return scheduler.Early
-	case count < limit:
-		return scheduler.NextToLast
-	}
-	return scheduler.Last
-}
 
 // limitLocks makes each broker lock at most n records per fetch, and turns off fetching ahead. Zero
 // removes the limit.
@@ -80,18 +21,16 @@ func (pr *protocol) limitLocks(n int) {
 //
 // The next fetch removes them from the share session. The broker keeps their locks, and still accepts
 // renewals and acknowledgements. But if the connection breaks, it holds those locks until they expire.
-func (pr *protocol) skipPartitions(partitions []scheduler.PartitionID) {
+func (pr *protocol) skipPartitions(partitions []topicPartition) {
 	pr.mu.Lock()
 	defer pr.mu.Unlock()
 	clear(pr.skippedPartitions)
-	for _, id := range partitions {
-		pr.skippedPartitions[id] = true
+	for _, p := range partitions {
+		pr.skippedPartitions[p] = true
 	}
 }
 
-func (p *sharePartition) isSkipped() bool {
-	return p.node.proto.skippedPartitions[scheduler.PartitionID{Topic: p.topic, Index: p.key.partition}]
-}
+func (p *sharePartition) isSkipped() bool { return p.node.proto.skippedPartitions[p.name()] }
 
 // awaitsClaimLog reports whether fetches wait for a read of the claim log. Redelivered records stay out
 // of the buffer until then, so a poll for one record would keep fetching, and lock them all. mu is held.
@@ -172,4 +111,15 @@ func (pr *protocol) expectedUntil(began time.Time) time.Time {
 		}
 	}
 	return began.Add(left)
+}
+
+// standBy releases the untouched records that no poll has returned, and sends all acknowledgements
+// without waiting for a fetch. It lasts until the next poll, because a fetch that is in flight or a read
+// of the claim log may buffer more records.
+func (pr *protocol) standBy() {
+	pr.mu.Lock()
+	defer pr.unlockAndNotify()
+	pr.standingBy = true
+	pr.releaseUnwanted()
+	pr.sendPending()
 }
