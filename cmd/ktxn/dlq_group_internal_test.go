@@ -15,6 +15,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/txnloop"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -124,11 +126,11 @@ func (k *loopKit) createShareGroup(name string) {
 	require.Zero(k, resp.ErrorCode)
 }
 
-func TestOffsetsOfManyShareGroupsAreDescribedInSmallRequests(t *testing.T) {
+func TestOffsetsOfShareGroupsAreDescribedOneAtATime(t *testing.T) {
 	t.Parallel()
-	for name, tt := range map[string]struct{ failures, wantFound int }{"healthy": {0, 60}, "the first request fails": {1, 35}} {
+	for name, tt := range map[string]struct{ failures, wantFound int }{"healthy": {0, 60}, "the first request fails": {1, 59}} {
 		t.Run(name, func(t *testing.T) {
-			k := newEmbeddedLoopKit(t, txntest.NumBrokers(1))
+			k := newEmbeddedLoopKit(t)
 			for i := range 60 {
 				k.createShareGroup(fmt.Sprint("mailer", i))
 			}
@@ -139,7 +141,41 @@ func TestOffsetsOfManyShareGroupsAreDescribedInSmallRequests(t *testing.T) {
 			groups := dlq.FindGroups(k.Ctx(), k.cl)
 			require.Equal(t, tt.failures > 0, groups.Err != nil, "%v", groups.Err)
 			require.Len(t, groups.ReadersOf(k.input).Except(""), tt.wantFound)
-			require.Equal(t, 3, k.embedded.Requests(key))
+			require.Equal(t, 60, k.embedded.Requests(key))
+		})
+	}
+}
+
+// The durations are those of the bubble's clock.
+func TestSlowCoordinatorOfShareGroupsIsAwaitedAndASilentOneIsNot(t *testing.T) {
+	t.Parallel()
+	const shareGroups = 30
+	for name, tt := range map[string]struct {
+		delay    time.Duration
+		isSilent bool
+	}{"slow": {30 * time.Second, false}, "silent": {time.Hour, true}} {
+		t.Run(name, func(t *testing.T) {
+			bubble.WithKit(t, func(kit *testkit.Kit, c *txntest.Cluster) {
+				k := (&loopKit{Kit: kit, embedded: c, opts: c.Opts(), input: kit.Topic}).connected()
+				for i := range shareGroups {
+					k.createShareGroup(fmt.Sprint("mailer", i))
+				}
+				delayed := c.Inject(txntest.Fault{Key: int16(kmsg.DescribeShareGroupOffsets), Node: 0, Times: -1, Action: txntest.Delay, Delay: tt.delay})
+
+				began := time.Now()
+				groups := dlq.FindGroups(kit.Context(), k.cl)
+				found := len(groups.ReadersOf(k.input).Except(""))
+				if tt.isSilent {
+					require.Error(kit, groups.Err)
+					require.Equal(kit, 1, delayed.Hits())
+					require.Positive(kit, found, "the groups of the other coordinators")
+					require.Less(kit, time.Since(began), 2*time.Minute)
+					return
+				}
+				require.NoError(kit, groups.Err)
+				require.Greater(kit, delayed.Hits(), 2, "together they must take over a minute")
+				require.Equal(kit, shareGroups, found)
+			}, txntest.NumBrokers(3), txntest.SeedTopics(1, "t"))
 		})
 	}
 }

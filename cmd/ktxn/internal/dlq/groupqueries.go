@@ -9,12 +9,9 @@ import (
 )
 
 // groupQueries find the topics in which groups have offsets, and those that their members subscribe to. A
-// streams group is known only by its offsets.
+// streams group is known only by its offsets. The offsets of share groups need findShareOffsets.
 var groupQueries = []groupQuery{
 	{appliesTo: func(g *group) bool { return g.kind != kindShare }, request: offsetsRequest, read: readOffsets, field: committedOf},
-	// The coordinator sends requests of its own for each share group. If a group's topic is deleted meanwhile, it
-	// retries them for about 34 s.
-	{appliesTo: func(g *group) bool { return g.kind == kindShare }, request: shareOffsetsRequest, read: readShareOffsets, field: committedOf, isSlow: true},
 	{appliesTo: hasMembers(kindClassic, kindUnreported), request: classicMembersRequest, read: readClassicMembers, field: subscribedOf},
 	{appliesTo: hasMembers(kindConsumer), request: consumerMembersRequest, read: readConsumerMembers, field: subscribedOf},
 	{appliesTo: hasMembers(kindShare), request: shareMembersRequest, read: readShareMembers, field: subscribedOf},
@@ -46,20 +43,6 @@ func readOffsets(resp kmsg.Response, found foundFunc) {
 			topics = append(topics, t.Topic)
 		}
 		found(g.Group, g.ErrorCode, topics)
-	}
-}
-
-func shareOffsetsRequest(names []string) kmsg.Request {
-	return request.DescribeShareGroupOffsets(names...)
-}
-
-func readShareOffsets(resp kmsg.Response, found foundFunc) {
-	for _, g := range resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups {
-		var topics []string
-		for _, t := range g.Topics {
-			topics = append(topics, t.Topic)
-		}
-		found(g.GroupID, g.ErrorCode, topics)
 	}
 }
 

@@ -25,11 +25,12 @@ const (
 )
 
 type group struct {
-	name       string
-	kind       groupKind
-	isEmpty    bool
-	committed  []string // the topics in which it has offsets
-	subscribed []string // the topics of its live members
+	name        string
+	kind        groupKind
+	coordinator int32
+	isEmpty     bool
+	committed   []string // the topics in which it has offsets
+	subscribed  []string // the topics of its live members
 }
 
 func groupsByTopic(all []group) map[string][]group {

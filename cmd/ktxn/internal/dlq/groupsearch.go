@@ -5,9 +5,9 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -24,23 +24,15 @@ import (
 const (
 	// groupsPerRequest limits the size of a response, which has all offsets or members of each group.
 	groupsPerRequest = 250
-	// groupsPerSlowRequest limits the coordinator's work for one request, so that it fits into requestTimeout also
-	// behind other clients' requests, and beside the coordinator's retries for a deleted topic.
-	groupsPerSlowRequest = 25
 	// requestTimeout bounds each request, including its retries. Only the caller's context bounds a whole search.
 	requestTimeout = time.Minute
 )
 
-// groupSearch describes many groups in each request. It sends its own requests, because kadm drops the rest
-// of a response after one group that the principal may not describe.
+// groupSearch describes many groups in each request, except for the offsets of share groups. It sends its own
+// requests, because kadm drops the rest of a response after one group that the principal may not describe.
 type groupSearch struct {
 	cl       *kgo.Client
 	isDenied atomic.Bool
-
-	// patient sends the slow queries, and waits for a response until requestTimeout. cl would give up after 10 s,
-	// and its retry would queue behind the work that the broker is still doing.
-	patient  *kgo.Client
-	slowTurn sync.Mutex // keeps the time behind another slow query from counting toward the timeout
 }
 
 // groupBatch holds the groups of one request by name.
@@ -48,19 +40,15 @@ type groupBatch map[string]*group
 
 // FindGroups describes all groups that it can.
 func FindGroups(ctx context.Context, cl *kgo.Client) *Groups {
-	patient, err := kgo.NewClient(append(slices.Clip(cl.Opts()), kgo.RequestTimeoutOverhead(requestTimeout))...)
-	if err != nil {
-		return &Groups{Err: err}
-	}
-	defer patient.Close()
-	s := &groupSearch{cl: cl, patient: patient}
+	s := &groupSearch{cl: cl}
 	all, listErr := s.list(ctx)
 	var running errgroup.Group
 	running.SetLimit(16)
 	for chunk := range slices.Chunk(all, groupsPerRequest) {
 		running.Go(func() error { return s.describe(ctx, chunk) })
 	}
-	gs := &Groups{Err: cmp.Or(listErr, running.Wait())}
+	shareErr := s.findShareOffsets(ctx, all)
+	gs := &Groups{Err: cmp.Or(listErr, running.Wait(), shareErr)}
 	gs.byTopic = groupsByTopic(all)
 	isAllowed, isKnown := mayDescribeCluster(ctx, cl)
 	gs.MayBeHidden = s.isDenied.Load() || isKnown && !isAllowed
@@ -86,7 +74,8 @@ func (s *groupSearch) list(ctx context.Context) (all []group, _ error) {
 	defer cancel()
 	listed, err := kadm.NewClient(s.cl).ListGroups(ctx)
 	for _, l := range listed.Sorted() {
-		all = append(all, group{name: l.Group, kind: groupKind(strings.ToLower(l.GroupType)), isEmpty: l.State == "Empty"})
+		kind := groupKind(strings.ToLower(l.GroupType))
+		all = append(all, group{name: l.Group, kind: kind, coordinator: l.Coordinator, isEmpty: l.State == "Empty"})
 	}
 	err = s.unlessHidden(err)
 	if err != nil {
@@ -113,38 +102,27 @@ type groupQuery struct {
 	// read calls found for each group in a response.
 	read func(resp kmsg.Response, found func(name string, code int16, topics []string))
 	// field returns where a group keeps the topics.
-	field  func(g *group) *[]string
-	isSlow bool
+	field func(g *group) *[]string
 }
 
 func (s *groupSearch) describe(ctx context.Context, groups []group) (failed error) {
 	for _, q := range groupQueries {
 		batch := make(groupBatch)
-		var names []string
 		for i := range groups {
 			if g := &groups[i]; q.appliesTo(g) {
 				batch[g.name] = g
-				names = append(names, g.name)
 			}
 		}
-		perRequest := groupsPerRequest
-		if q.isSlow {
-			perRequest = groupsPerSlowRequest
-		}
-		for chunk := range slices.Chunk(names, perRequest) {
-			failed = cmp.Or(failed, s.query(ctx, q, chunk, batch))
+		if len(batch) > 0 {
+			failed = cmp.Or(failed, s.query(ctx, s.cl, q, batch))
 		}
 	}
 	return failed
 }
 
-func (s *groupSearch) query(ctx context.Context, q groupQuery, names []string, batch groupBatch) error {
-	cl := s.cl
-	if q.isSlow {
-		s.slowTurn.Lock()
-		defer s.slowTurn.Unlock()
-		cl = s.patient
-	}
+// query sends one request for the groups of a batch, and stores the topics in them.
+func (s *groupSearch) query(ctx context.Context, cl *kgo.Client, q groupQuery, batch groupBatch) error {
+	names := slices.Sorted(maps.Keys(batch))
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	_, err := coordquery.Retry(ctx, func() (_ struct{}, failed error) {
