@@ -1,7 +1,0 @@
-//go:build !basic && !nogaps
-
-package main
-
-import "github.com/ktxn/ktxn/txnloop"
-
-func commitPastGaps() txnloop.Opt { return txnloop.CommitPastGaps() }
