@@ -18,7 +18,7 @@ import (
 // jobEnv is the environment variable that passes a worker process its job.
 const jobEnv = "KTXN_ONCE_JOB"
 
-// job is what a worker's process needs to know.
+// job is what a worker's process needs to know. The last release's worker reads it too; see upgrade.go.
 type job struct {
 	Seeds       []string
 	Worker      int

@@ -71,9 +71,19 @@ func (r *run) disturbWorkers(ctx, input context.Context) error {
 	rng := rand.New(rand.NewPCG(r.cfg.Seed, 0))
 	var faults errgroup.Group
 	var taken [workers]atomic.Bool
+	start := func(n int, inject func() error) {
+		taken[n].Store(true)
+		faults.Go(func() error {
+			defer taken[n].Store(false)
+			return inject()
+		})
+	}
 	plan := r.cfg.schedule()
 	began := time.Now()
 	for i := 0; wait.Sleep(input, time.Until(began.Add(time.Duration(i+1)*plan.interval))); i++ {
+		if step, isDue := r.dueReplacement(); isDue && step.slot != committerSlot && !taken[step.slot].Load() {
+			start(step.slot, func() error { return r.replace(ctx, input, step) })
+		}
 		f, order := plan.chooseFault(rng, i), rng.Perm(workers)
 		free := -1
 		if !await(input, r.cfg.Duration, func() bool {
@@ -86,11 +96,7 @@ func (r *run) disturbWorkers(ctx, input context.Context) error {
 			break
 		}
 		n := order[free]
-		taken[n].Store(true)
-		faults.Go(func() error {
-			defer taken[n].Store(false)
-			return r.inject(ctx, input, n, f)
-		})
+		start(n, func() error { return r.inject(ctx, input, n, f) })
 	}
 	return faults.Wait()
 }

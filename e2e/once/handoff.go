@@ -44,15 +44,15 @@ type handOffStore struct {
 
 type pendingHandOff struct {
 	handOff
-	waiter *process // nil if the worker has closed its session
+	worker *process // which has prepared it
 }
 
 // add decides a hand-off and passes it to the committer.
-func (s *handOffStore) add(h handOff, waiter *process) {
+func (s *handOffStore) add(h handOff, worker *process) {
 	s.mu.Lock()
 	s.received++
 	h.Abort = s.received%abortEvery == firstAbort
-	s.pending[h.ID] = pendingHandOff{h, waiter}
+	s.pending[h.ID] = pendingHandOff{h, worker}
 	committer := s.committer
 	s.mu.Unlock()
 	committer.send(h)
@@ -69,16 +69,18 @@ func (s *handOffStore) setCommitter(p *process) {
 	}
 }
 
-// end records the end of a hand-off, and wakes the worker if it still waits for the committer.
-func (s *handOffStore) end(e handOffEnd) {
+// end records the end of a hand-off, and wakes the worker if it still waits for the committer. It
+// returns the hand-off unless its end was reported before.
+func (s *handOffStore) end(e handOffEnd) (h pendingHandOff, wasPending bool) {
 	s.mu.Lock()
 	s.ends = append(s.ends, e)
-	h := s.pending[e.ID]
+	h, wasPending = s.pending[e.ID]
 	delete(s.pending, e.ID)
 	s.mu.Unlock()
-	if h.waiter != nil {
-		h.waiter.send(h.handOff)
+	if wasPending && h.worker.role == waitsAndCompletes {
+		h.worker.send(h.handOff)
 	}
+	return h, wasPending
 }
 
 // wrongVerdicts lists the hand-offs whose reported end contradicts the committed output.

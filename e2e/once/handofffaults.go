@@ -54,19 +54,24 @@ func (r role) reaches(at point) bool {
 // is running.
 func (r *run) disturbCommitter(ctx, input context.Context) error {
 	for i := 0; wait.Sleep(input, committerRest); i++ {
-		f := committerFaults[i%len(committerFaults)]
-		if _, ok := r.halt(input, r.committer, f); !ok {
-			break
+		if step, isDue := r.dueReplacement(); isDue && step.slot == committerSlot {
+			if err := r.replace(ctx, input, step); err != nil || !wait.Sleep(input, committerRest) {
+				return err
+			}
 		}
-		if err := r.injectIntoCommitter(ctx, f); err != nil {
+		if err := r.injectIntoCommitter(ctx, input, committerFaults[i%len(committerFaults)]); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *run) injectIntoCommitter(ctx context.Context, f fault) error {
+// injectIntoCommitter skips a targeted fault if the input ends before the committer reaches its point.
+func (r *run) injectIntoCommitter(ctx, input context.Context, f fault) error {
 	p := r.committer
+	if _, ok := r.halt(input, p, f); !ok {
+		return nil
+	}
 	r.add(f.kind, 1)
 	if f.kind == committerKills {
 		r.cfg.Log("the committer is killed %s", f.at)

@@ -64,13 +64,17 @@ func (c Config) inputTime(elapsed time.Duration) time.Duration {
 }
 
 // needsInput reports whether a run of loops still lacks a kind of fault, or a poison record is not
-// yet dead-lettered. A run with hand-offs needs input while a required counter is 0.
+// yet dead-lettered. A run with hand-offs needs input while a required counter is 0. So does an
+// unfinished upgrade.
 func (r *run) needsInput() bool {
 	if r.cfg.Loop == "" && !r.cfg.HandOff {
 		return false
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.report.checkUpgrade() != nil {
+		return true
+	}
 	if r.cfg.HandOff {
 		return slices.ContainsFunc(r.report.required(), func(f Counter) bool { return r.report.Counters[f] == 0 })
 	}
