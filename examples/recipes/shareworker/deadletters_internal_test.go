@@ -77,3 +77,18 @@ func TestPaymentOutageDeadLettersOnlyBadOrders(t *testing.T) {
 		e.RequireCommitted("bad-orders", "garbage", `{"price": -1}`)
 	})
 }
+
+// docs/recipes/share-worker.md advises returning a dead letter instead of an error.
+func TestWorkerPassesABadOrderOnlyIfItGetsADeadLetter(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.Write("", "tea")
+		require.NoError(t, run(e.Within(time.Minute), e.Client, "biller", func(ctx context.Context, r *shareconsumer.Record) (*kgo.Record, error) {
+			if len(r.Value) == 0 && !isFollowed {
+				return nil, errors.New("the order is empty")
+			}
+			return billOrder(ctx, r)
+		}))
+		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"tea"}, nil)...)
+		e.RequireCommitted("bad-orders", bubble.IfFollowed(isFollowed, []string{""}, nil)...)
+	})
+}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -25,6 +26,21 @@ func newRecipe(*testing.T) recipetest.Recipe {
 			return billOrder(ctx, order)
 		})
 	}}
+}
+
+// shareWorker is the recipe as a [bubble.Service].
+func shareWorker(ctx context.Context, nc *netclient.Client) error {
+	return run(ctx, nc, "biller", billOrder)
+}
+
+// billAfter returns a billFunc that fails for as long as call does.
+func billAfter(call func() error) billFunc {
+	return func(ctx context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
+		if err := call(); err != nil {
+			return nil, err
+		}
+		return billOrder(ctx, order)
+	}
 }
 
 func TestMain(m *testing.M) { recipetest.Main(m) }
