@@ -21,7 +21,7 @@ jobs:
       - &checkout
         uses: actions/checkout@v5
         with:
-          fetch-depth: 0 # apidiff needs the released commits
+          fetch-depth: 0 # apidiff needs the last release
           persist-credentials: false
       - &go
         uses: actions/setup-go@v6

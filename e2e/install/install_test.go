@@ -41,15 +41,9 @@ func TestReadmeCommandsAreEnoughToBuildFromAClone(t *testing.T) {
 	t.Chdir(root)
 	commands := regexp.MustCompile(`(?m)^go (mod .+)$`).FindAllSubmatch(read(t, "README.md"), -1)
 	require.NotEmpty(t, commands, "the README does not say how to use a clone")
-	clone, err := os.Getwd()
-	require.NoError(t, err)
-	parent := t.TempDir()
-	require.NoError(t, os.Symlink(clone, filepath.Join(parent, "ktxn")))
-
-	app := filepath.Join(parent, "shop")
+	app := moduleBesideClone(t)
 	write(t, filepath.Join(app, "order", "main.go"), read(t, "examples/billing/order/main.go"))
 	write(t, filepath.Join(app, "billing", "main.go"), read(t, "examples/billing/main.go"))
-	goCommand(t, app, "mod", "init", "example.com/shop")
 	for _, command := range commands {
 		goCommand(t, app, strings.Fields(string(command[1]))...)
 	}
@@ -67,6 +61,30 @@ func TestReadmeCommandInstallsTheCommandFromAClone(t *testing.T) {
 	t.Setenv("GIT_ALLOW_PROTOCOL", "none") // the library must come from the working tree
 	goCommand(t, ".", strings.Fields(string(line[1]))...)
 	require.Contains(t, run(t, bin, installedCommand(t, bin), "version"), "ktxn")
+}
+
+// CHANGELOG.md gives this step to a module that has the command as a tool.
+func TestCommandIsAToolOfAModuleBesideAClone(t *testing.T) {
+	testkit.Recompiles(t)
+	t.Chdir(root)
+	app := moduleBesideClone(t)
+	goCommand(t, app, "mod", "edit", "-replace", module+"=../ktxn", "-tool", module+"/cmd/ktxn")
+	goCommand(t, app, "mod", "edit", "-replace", module+"/cmd/ktxn=../ktxn/cmd/ktxn")
+	goCommand(t, app, "mod", "tidy")
+	require.Contains(t, goCommand(t, app, "tool", "ktxn", "dlq", "--help"), "replay")
+}
+
+// moduleBesideClone returns the directory of a new, empty module, for which the working directory is ../ktxn.
+func moduleBesideClone(t *testing.T) string {
+	t.Helper()
+	clone, err := os.Getwd()
+	require.NoError(t, err)
+	parent := t.TempDir()
+	require.NoError(t, os.Symlink(clone, filepath.Join(parent, "ktxn")))
+	app := filepath.Join(parent, "shop")
+	require.NoError(t, os.Mkdir(app, 0o700))
+	goCommand(t, app, "mod", "init", "example.com/shop")
+	return app
 }
 
 // installedCommand returns the path of the ktxn command in bin, and checks that it runs.
