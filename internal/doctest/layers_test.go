@@ -24,8 +24,12 @@ const module = "github.com/ktxn/ktxn"
 var subjectImports = map[string][]string{
 	"internal/txn":   {"internal/kafka"},
 	"internal/share": {"internal/kafka"},
-	"internal/loop":  {"internal/kafka", "internal/txn"},
+	"internal/loop":  {"internal/kafka", "internal/txn", "internal/share"},
 }
+
+// withoutLoops has the packages that implement the KIPs. They must be readable, and must build, without the
+// engine of loops and sinks, although some of its packages have a lower layer.
+var withoutLoops = []string{"txnsession", "producer", "shareconsumer", "netclient", "heartbeat"}
 
 // TestImportsFollowTheLayers holds the imports of all modules against the list of packages in docs/design.md.
 // Test files may import any package.
@@ -42,6 +46,9 @@ func TestViolationsOfTheLayersAreFound(t *testing.T) {
 2  outbox/  producer/          the API
    internal/txn/               a subject
 2      writer/                 a part of it
+2  internal/wait/              a helper
+   internal/loop/              the engine
+1      scheduler/              a part of it
    internal/kafka/             another subject
 1      wire/                   a part of it
 2      transport/              another part
@@ -49,12 +56,17 @@ func TestViolationsOfTheLayersAreFound(t *testing.T) {
 	for want, added := range map[string]map[string][]string{
 		"": {
 			"cmd/ktxn/internal/new": {"outbox", "txntest"},
-			"outbox":                {"producer", "internal/kafka/wire"},
+			"outbox":                {"producer", "internal/kafka/wire", "internal/loop/scheduler"},
 			"internal/txn/writer":   {"internal/kafka/transport"},
 		},
 		"internal/kafka/wire in layer 1 imports producer in layer 2":           {"internal/kafka/wire": {"producer"}},
 		"outbox imports txntest, which is not part of the library":             {"outbox": {"txntest"}},
 		"internal/kafka/transport imports internal/txn/writer across subjects": {"internal/kafka/transport": {"internal/txn/writer"}},
+		"producer depends on internal/loop/scheduler":                          {"producer": {"internal/loop/scheduler"}},
+		"producer depends on internal/loop/scheduler through internal/wait": {
+			"producer":      {"internal/wait"},
+			"internal/wait": {"internal/loop/scheduler"},
+		},
 		"inbox is not listed":               {"inbox": nil},
 		"outbox/internal/new is not listed": {"outbox/internal/new": nil},
 		"internal/txn/new is not listed":    {"internal/txn/new": nil},
@@ -124,8 +136,31 @@ func (l layers) violations(imports map[string][]string) (found []string) {
 			found = append(found, pkg+" is not listed")
 		}
 	}
+	for _, pkg := range withoutLoops {
+		found = append(found, loopDependencies(pkg, imports)...)
+	}
 	slices.Sort(found)
 	return slices.Compact(found)
+}
+
+// loopDependencies describes each import of internal/loop by pkg or by a package that it depends on.
+func loopDependencies(pkg string, imports map[string][]string) (found []string) {
+	reached := []string{pkg}
+	for i := 0; i < len(reached); i++ { // reached grows meanwhile
+		importer := reached[i]
+		for _, imported := range imports[importer] {
+			isOfLoop := isWithin(imported, "internal/loop")
+			switch {
+			case isOfLoop && importer == pkg:
+				found = append(found, fmt.Sprintf("%s depends on %s", pkg, imported))
+			case isOfLoop:
+				found = append(found, fmt.Sprintf("%s depends on %s through %s", pkg, imported, importer))
+			case !slices.Contains(reached, imported):
+				reached = append(reached, imported)
+			}
+		}
+	}
+	return found
 }
 
 // forbiddenImports describes the imports that a package of the library must not have.
