@@ -52,7 +52,7 @@ func (g guest) measure(ctx context.Context, module string) (rows []result.Row, e
 	}
 	defer os.RemoveAll(tmp)
 	binary, results := filepath.Join(tmp, g.command), filepath.Join(tmp, "results")
-	if out, err := exec.CommandContext(ctx, "go", "build", "-C", module, "-o", binary, "./cmd/"+g.command).CombinedOutput(); err != nil {
+	if out, err := goBuild(ctx, "-C", module, "-o", binary, "./cmd/"+g.command).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("building: %w\n%s", err, out)
 	}
 
