@@ -3,6 +3,7 @@ package awstest
 
 import (
 	"fmt"
+	"html"
 	"net/http"
 	"net/http/httptest"
 	"os"
@@ -74,8 +75,8 @@ func (s *Server) issue(w http.ResponseWriter, r *http.Request) {
 		fmt.Fprintf(w, `{"AccessKeyId":"container","SecretAccessKey":%q,"Token":%q,"Expiration":%q}`, Secret, Token, expiration)
 		return
 	}
-	action := r.FormValue("Action")
-	key := action + "." + r.FormValue("RoleArn") + "." + r.FormValue("RoleSessionName")
+	action := html.EscapeString(r.FormValue("Action"))
+	key := html.EscapeString(action + "." + r.FormValue("RoleArn") + "." + r.FormValue("RoleSessionName"))
 	fmt.Fprintf(w, `<%[1]sResponse><%[1]sResult><Credentials><AccessKeyId>%s</AccessKeyId><SecretAccessKey>%s</SecretAccessKey>`+
 		`<SessionToken>%s</SessionToken><Expiration>%s</Expiration></Credentials></%[1]sResult></%[1]sResponse>`,
 		action, key, Secret, Token, expiration)

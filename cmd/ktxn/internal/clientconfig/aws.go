@@ -15,8 +15,12 @@ import (
 	"github.com/twmb/franz-go/pkg/sasl/aws"
 )
 
-// awsRefreshMargin is how long before their expiration credentials are replaced.
-const awsRefreshMargin = 5 * time.Minute
+const (
+	// awsRefreshMargin is how long before their expiration credentials are replaced.
+	awsRefreshMargin = 5 * time.Minute
+	// awsTimeout bounds the wait for credentials. The SDK would wait forever for a silent endpoint.
+	awsTimeout = time.Minute
+)
 
 // awsIdentity says whose credentials are wanted. The zero value leaves that to AWS's standard chain.
 type awsIdentity struct{ profile, roleARN, sessionName, stsRegion string }
@@ -52,6 +56,8 @@ func (id awsIdentity) load() (awsCredentials, error) {
 
 // auth returns current credentials. It may be called concurrently.
 func (c awsCredentials) auth(ctx context.Context) (aws.Auth, error) {
+	ctx, cancel := context.WithTimeout(ctx, awsTimeout)
+	defer cancel()
 	found, err := c.provider.Retrieve(ctx)
 	if errors.As(err, new(*processcreds.ProviderError)) { // it may quote the output, with the secret key
 		err = errors.New("the profile's credential_process has failed, or has printed no valid credentials; run it in a shell to see its output")

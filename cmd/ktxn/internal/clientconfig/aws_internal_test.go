@@ -2,11 +2,11 @@ package clientconfig
 
 import (
 	"context"
-	"net/http"
-	"net/http/httptest"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	sdk "github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/sasl/aws"
 
@@ -119,18 +119,20 @@ func TestAWSErrorsHaveTheCauseAndNoSecret(t *testing.T) {
 	}
 }
 
-func TestAWSSourceThatHangsEndsWithTheContext(t *testing.T) {
-	awstest.Start(t)
-	ctx, cancel := context.WithCancel(t.Context())
-	hasReturned := make(chan struct{})
-	silent := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		cancel()
-		<-hasReturned
-		w.WriteHeader(http.StatusForbidden)
-	}))
-	defer silent.Close()
-	defer close(hasReturned)
-	t.Setenv("AWS_CONTAINER_CREDENTIALS_FULL_URI", silent.URL)
-	_, err := awsAuthOf(ctx, awsIdentity{})
-	require.ErrorIs(t, err, context.Canceled)
+// The durations are those of the bubble's clock.
+func TestAWSSourceThatHangsEndsWithTheContextOrAfterAMinute(t *testing.T) {
+	for timeout, want := range map[time.Duration]time.Duration{time.Second: time.Second, time.Hour: time.Minute} {
+		synctest.Test(t, func(t *testing.T) {
+			silent := sdk.CredentialsProviderFunc(func(context.Context) (sdk.Credentials, error) {
+				<-t.Context().Done()
+				return sdk.Credentials{}, context.Canceled
+			})
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
+			defer cancel()
+			began := time.Now()
+			_, err := awsCredentials{sdk.NewCredentialsCache(silent)}.auth(ctx)
+			require.ErrorIs(t, err, context.DeadlineExceeded)
+			require.Equal(t, want, time.Since(began))
+		})
+	}
 }

@@ -25,7 +25,7 @@ type Config struct {
 	caveats  []string
 }
 
-// Load reads the settings and the files that they name. It makes no request and runs no command.
+// Load reads the settings and the files that they name. It fetches no credentials, and runs no command.
 // The keys of flags are properties.
 func Load(flags map[string]Flag, getenv func(string) string) (*Config, error) {
 	s, err := loadSettings(flags, getenv)
