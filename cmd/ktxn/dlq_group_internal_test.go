@@ -146,36 +146,33 @@ func TestOffsetsOfShareGroupsAreDescribedOneAtATime(t *testing.T) {
 	}
 }
 
-// The durations are those of the bubble's clock.
-func TestSlowCoordinatorOfShareGroupsIsAwaitedAndASilentOneIsNot(t *testing.T) {
+func TestShareGroupsShareTheWaitOnlyDuringAnOutage(t *testing.T) {
 	t.Parallel()
-	const shareGroups = 30
+	const shareGroups = 60
 	for name, tt := range map[string]struct {
-		delay    time.Duration
-		isSilent bool
-	}{"slow": {30 * time.Second, false}, "silent": {time.Hour, true}} {
+		delay                   time.Duration
+		times                   int
+		wantRequests, wantFound int
+	}{
+		"busy":           {15 * time.Second, -1, shareGroups, shareGroups},
+		"brief outage":   {31 * time.Second, 1, shareGroups - 24, shareGroups},
+		"lasting outage": {31 * time.Second, -1, 4, shareGroups},
+		"silent":         {time.Hour, -1, 4, 0},
+	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.WithKit(t, func(kit *testkit.Kit, c *txntest.Cluster) {
 				k := (&loopKit{Kit: kit, embedded: c, opts: c.Opts(), input: kit.Topic}).connected()
 				for i := range shareGroups {
 					k.createShareGroup(fmt.Sprint("mailer", i))
 				}
-				delayed := c.Inject(txntest.Fault{Key: int16(kmsg.DescribeShareGroupOffsets), Node: 0, Times: -1, Action: txntest.Delay, Delay: tt.delay})
+				const key = int16(kmsg.DescribeShareGroupOffsets)
+				c.Inject(txntest.Fault{Key: key, Node: txntest.AnyNode, Times: tt.times, Action: txntest.Delay, Delay: tt.delay})
 
-				began := time.Now()
 				groups := dlq.FindGroups(kit.Context(), k.cl)
-				found := len(groups.ReadersOf(k.input).Except(""))
-				if tt.isSilent {
-					require.Error(kit, groups.Err)
-					require.Equal(kit, 1, delayed.Hits())
-					require.Positive(kit, found, "the groups of the other coordinators")
-					require.Less(kit, time.Since(began), 2*time.Minute)
-					return
-				}
-				require.NoError(kit, groups.Err)
-				require.Greater(kit, delayed.Hits(), 2, "together they must take over a minute")
-				require.Equal(kit, shareGroups, found)
-			}, txntest.NumBrokers(3), txntest.SeedTopics(1, "t"))
+				require.Equal(kit, tt.wantFound < shareGroups, groups.Err != nil, "%v", groups.Err)
+				require.Len(kit, groups.ReadersOf(k.input).Except(""), tt.wantFound)
+				require.Equal(kit, tt.wantRequests, c.Requests(key))
+			}, txntest.NumBrokers(1), txntest.SeedTopics(1, "t"))
 		})
 	}
 }

@@ -13,6 +13,13 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
+const (
+	// outageWait is how long a request takes if the coordinator has used all of its retries: 31 s, less their jitter.
+	outageWait = 24 * time.Second
+	// groupsPerRequestInOutage limits the coordinator's work for one request, so that it fits into requestTimeout.
+	groupsPerRequestInOutage = 25
+)
+
 // findShareOffsets finds the topics in which the share groups have offsets. It sends each coordinator one group
 // at a time, because Kafka 4.2 to 4.4 take far longer for several:
 //
@@ -43,19 +50,25 @@ func (s *groupSearch) findShareOffsets(ctx context.Context, all []group) error {
 	return running.Wait()
 }
 
-// queryInTurn queries the offsets of one coordinator's share groups. One group's error does not hide the others.
-// It stops once failed queries have taken requestTimeout in all, or an outage would be waited out for each group.
+// queryInTurn queries the offsets of one coordinator's share groups.
+//
+// While a leader or a share coordinator is unreachable, each affected request waits for all of the coordinator's
+// retries, and then succeeds. So after such a wait, the next request has many groups, which share theirs.
 func (s *groupSearch) queryInTurn(ctx context.Context, cl *kgo.Client, groups []*group) (failed error) {
 	q := groupQuery{request: shareOffsetsRequest, read: readShareOffsets, field: committedOf}
-	var wasted time.Duration
-	for _, g := range groups {
-		began := time.Now()
-		if err := s.query(ctx, cl, q, groupBatch{g.name: g}); err != nil {
-			failed = cmp.Or(failed, err)
-			wasted += time.Since(began)
+	perRequest := 1
+	for len(groups) > 0 {
+		batch := make(groupBatch)
+		for _, g := range groups[:min(perRequest, len(groups))] {
+			batch[g.name] = g
 		}
-		if wasted >= requestTimeout {
-			break
+		groups = groups[len(batch):]
+
+		began := time.Now()
+		failed = cmp.Or(failed, s.query(ctx, cl, q, batch))
+		perRequest = 1
+		if time.Since(began) >= outageWait {
+			perRequest = groupsPerRequestInOutage
 		}
 	}
 	return failed
