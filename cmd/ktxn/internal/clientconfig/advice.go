@@ -43,11 +43,13 @@ func (c *Config) Advice(err error) string {
 func (c *Config) Protocol() string { return string(c.protocol) }
 
 // WithCaveats adds to the error of a connection what was ignored or assumed in the settings.
-func (c *Config) WithCaveats(err error) error {
-	if len(c.caveats) == 0 {
+func (c *Config) WithCaveats(err error) error { return withCaveats(err, c.caveats) }
+
+func withCaveats(err error, caveats []string) error {
+	if len(caveats) == 0 {
 		return err
 	}
-	return fmt.Errorf("%w. Note: %s", err, strings.Join(c.caveats, ". Note: "))
+	return fmt.Errorf("%w. Note: %s", err, strings.Join(caveats, ". Note: "))
 }
 
 func (s *settings) notef(format string, args ...any) {

@@ -106,6 +106,7 @@ func TestAWSErrorsHaveTheCauseAndNoSecret(t *testing.T) {
 		"no source":        {awsIdentity{}, "[default]\nhunter2", "cannot get AWS credentials"},
 		"unknown profile":  {awsIdentity{profile: "ops.eu"}, "", "ops.eu"},
 		"half of the keys": {awsIdentity{}, "[default]\naws_secret_access_key=hunter2", "partial credentials"},
+		"legacy retries":   {awsIdentity{}, "[default]\nretry_mode=legacy", "retry_mode"},
 		"process":          {awsIdentity{}, "[default]\ncredential_process=echo hunter2", "credential_process"},
 		"process and role": {awsIdentity{roleARN: "kafka"}, "[default]\ncredential_process=echo hunter2", "credential_process"},
 	} {

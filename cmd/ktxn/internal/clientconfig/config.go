@@ -32,7 +32,11 @@ func Load(flags map[string]Flag, getenv func(string) string) (*Config, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.config()
+	c, err := s.config()
+	if err != nil {
+		return nil, withCaveats(err, s.caveats)
+	}
+	return c, nil
 }
 
 func (s *settings) config() (_ *Config, err error) {
