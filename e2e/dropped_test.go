@@ -39,7 +39,7 @@ func crashingService(args []string) error {
 		return nil
 	})
 	source := txnloop.ShareGroup(group, []string{in}, shareconsumer.ClaimLog("claims-"+group))
-	loop, err := txnloop.New(nc, source, copyKey, txnloop.DeadLetters(letters), txnloop.DeadLetterDropped())
+	loop, err := txnloop.New(nc, source, copyKey, txnloop.DeadLetters(letters))
 	if err != nil {
 		return err
 	}

@@ -82,14 +82,14 @@ func (pr *protocol) leaveAll(ctx context.Context) error {
 	pr.phase = max(pr.phase, phaseLeaving)
 	pr.fates.closing()
 	pr.unbuffer(func(*lockedRecord) bool { return true })
-	pr.txns.dropInDoubt()
+	pr.txns.dropWithheld()
 	for _, n := range pr.nodes {
 		n.cancelLongPoll()
 		n.releaseHeld()
 	}
 	pr.sendPending()
 	var err error
-	for pr.hasSessions() && err == nil {
+	for (pr.hasSessions() || pr.txns.isWritingNote()) && err == nil {
 		err = pr.wait(ctx)
 	}
 	if pr.timer != nil {

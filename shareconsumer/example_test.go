@@ -84,8 +84,5 @@ func fillPaintShop(cluster *txntest.Cluster, nc *netclient.Client, paints []stri
 			return err
 		}
 	}
-	return shareconsumer.SetGroupConfig(ctx, nc, "painters", map[string]string{
-		"share.auto.offset.reset": "earliest",
-		"share.isolation.level":   "read_committed",
-	})
+	return nil
 }

@@ -40,6 +40,23 @@ const (
 
 var errRetention = errors.New("retention or DeleteRecords has removed them")
 
+// recordsIn returns which of a partition's offsets have a committed record that can be read. It stops fetching once it
+// has found enough of them.
+func (pr *protocol) recordsIn(ctx context.Context, topic string, p claimlog.Partition, offsets claimlog.Ranges, enough int) (found claimlog.Ranges, _ error) {
+	read := gapReader{proto: pr, topic: topic, partition: p, unread: offsets, report: func(claimlog.Ranges, error) {}}
+	for count := 0; len(read.unread) > 0 && count < enough; {
+		recs, err := read.next(ctx)
+		if err != nil {
+			return nil, errPartition(topic, p.Index, err)
+		}
+		for _, r := range recs {
+			found.Add(claimlog.Range{First: r.Offset, Last: r.Offset})
+		}
+		count += len(recs)
+	}
+	return found, nil
+}
+
 // next fetches once, and returns the committed records that it finds in the unread offsets.
 func (g *gapReader) next(ctx context.Context) ([]*Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, gapTimeout)
@@ -93,11 +110,10 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 	}
 	read := g.takeBelow(intact.next)
 	acq := &acquisition{
-		proto:      g.proto,
-		session:    &shareSession{lost: true},
-		raw:        rawRecords{bytes: rp.RecordBatches, first: from},
-		wasDropped: true,
-		partition:  &sharePartition{key: partitionKey{g.partition.TopicID, g.partition.Index}, topic: g.topic},
+		proto:     g.proto,
+		session:   &shareSession{lost: true},
+		raw:       rawRecords{bytes: rp.RecordBatches, first: from},
+		partition: &sharePartition{key: partitionKey{g.partition.TopicID, g.partition.Index}, topic: g.topic},
 	}
 	var recs []*Record
 	var offsets claimlog.Ranges

@@ -27,6 +27,19 @@ func (pr *inside) UseAsSource(prefersStrict bool, onNoRenewals func(why error)) 
 // UseClaimLog gives a claim log to a consumer that has none.
 func (pr *inside) UseClaimLog(topic string) { pr.txns.useClaimLog(topic) }
 
+// UseWithoutTransactions says that the consumer's claim log gets only notes, and so needs no transaction version 2.
+func (pr *inside) UseWithoutTransactions() { pr.cfg.isAtLeastOnce = true }
+
+// ConfigureFinder replaces the finder's report. With deadLetters, dropped records come from TakeDropped and not from Poll.
+// It requires a claim log.
+func (pr *inside) ConfigureFinder(report finderReport, deadLetters bool) {
+	pr.txns.claims.finder.report = report
+	pr.txns.claims.finder.deadLetters = deadLetters
+}
+
+// SetUpGroup replaces Kafka's risky defaults for the group, as the first Poll would.
+func (pr *inside) SetUpGroup(ctx context.Context) error { return (*protocol)(pr).setUpGroup(ctx) }
+
 // Fetching.
 
 // KeepFrom sets the delivery count from which Poll returns a record even if its lock is lost.
@@ -80,9 +93,6 @@ func (pr *inside) EachUntouched(recs []*Record, fn func(i int)) {
 	(*protocol)(pr).eachUntouched(recs, fn)
 }
 
-// Abandon notes that the caller will not finish the records. It does not release them.
-func (pr *inside) Abandon(recs []*Record) { (*protocol)(pr).abandon(recs) }
-
 // Transactions.
 
 // ClaimLog returns the topic of the claim log, or "" if there is none.
@@ -93,24 +103,20 @@ func (pr *inside) Stage(ctx context.Context, s *txnsession.Session, acks []Ack) 
 	return pr.txns.acknowledgeForLoop(ctx, s, acks)
 }
 
-// Unlocked returns a record by which one transaction claims r without its lock. It requires a claim log.
+// Unlocked returns a record by which one claim or note finishes r without its lock. It requires a claim log.
 func (pr *inside) Unlocked(r *Record) *Record {
 	return pr.txns.unlocked(r.lock.from.partition, r.lock.offset)
 }
 
-// Finished returns those of recs that the claim log lists as committed, and those whose fate it has forgotten.
-func (pr *inside) Finished(ctx context.Context, recs []*Record) (committed, forgotten []*Record) {
+// OrUnlocked returns a copy of recs in which each record that has lost its lock is replaced by the result of Unlocked.
+func (pr *inside) OrUnlocked(recs []*Record) []*Record { return pr.txns.orUnlocked(recs) }
+
+// Finished returns those of recs that the claim log lists as done.
+func (pr *inside) Finished(ctx context.Context, recs []*Record) []*Record {
 	return pr.txns.finished(ctx, recs)
 }
 
 // Dropped records.
-
-// FindDropped creates the finder, and returns the function that searches until its context is done. It requires a
-// claim log, and must precede the first Poll.
-func (pr *inside) FindDropped(report finderReport) (search func(context.Context)) {
-	pr.txns.claims.findDropped(report)
-	return pr.txns.finder().run
-}
 
 // CheckAhead runs Poll's checks of the claim log for topics that the consumer is about to subscribe to.
 func (pr *inside) CheckAhead(ctx context.Context, topics []string) error {
@@ -118,7 +124,7 @@ func (pr *inside) CheckAhead(ctx context.Context, topics []string) error {
 }
 
 // TakeDropped returns the dropped records that were found since the last call.
-func (pr *inside) TakeDropped() []*Record { return pr.txns.takeFound() }
+func (pr *inside) TakeDropped() []*Record { return pr.txns.takeLetters() }
 
 // WasDropped reports whether a record came from TakeDropped.
 func (*inside) WasDropped(r *Record) bool { return r.lock.from.wasDropped }

@@ -12,106 +12,65 @@ import (
 // dead-letter it without a lock. A stalled member may still have an earlier delivery. The dead letter
 // is therefore committed under a claim, which lets only one of the two commit.
 
-// unlocked returns a record by which a transaction claims an offset that the consumer holds no lock
-// on. Nothing is acknowledged if it commits, and Poll does not return the record if it aborts. It
-// serves for one transaction, and requires a claim log.
+// unlocked returns a record by which a claim or a note finishes an offset that the consumer holds no lock
+// on. No leader hears of it, and Poll does not return the record after an abort. It
+// serves once, and requires a claim log.
 func (t *transactions) unlocked(p *sharePartition, offset int64) *Record {
-	from := &acquisition{proto: t.proto, partition: p, session: &shareSession{lost: true}, unfinished: 1}
+	from := &acquisition{proto: t.proto, partition: p, session: &shareSession{lost: true}, needsNoLock: true, unfinished: 1}
 	return &Record{TopicID: p.key.topicID, lock: &lockedRecord{offset: offset, from: from, stage: delivered}}
 }
 
-// fateTimeout limits the read of the claim log in finished. If it fails, the commit finds out.
-const fateTimeout = time.Second
+// orUnlocked returns a copy of recs with a result of unlocked for each unacknowledged record that has lost its lock.
+func (t *transactions) orUnlocked(recs []*Record) []*Record {
+	pr := t.proto
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	now := pr.now()
+	recs = slices.Clone(recs)
+	for i, r := range recs {
+		l := pr.lockOf(r)
+		if l == nil || l.acked || l.from.needsNoLock {
+			continue
+		}
+		if l.stage == done || l.hasLostLock(now) {
+			l.finishLost()
+			recs[i] = t.unlocked(l.from.partition, l.offset)
+		}
+	}
+	return recs
+}
 
-// finished returns those of recs that the claim log lists as committed, and those whose fate it has
-// forgotten. It acknowledges the ones among them that are still held.
-func (t *transactions) finished(ctx context.Context, recs []*Record) (committed, forgotten []*Record) {
+// finishedTimeout limits the read of the claim log in finished. If it fails, the commit finds out.
+const finishedTimeout = time.Second
+
+// finished returns those of recs that the claim log lists as done. It acknowledges the ones among them that are
+// still held.
+func (t *transactions) finished(ctx context.Context, recs []*Record) (finished []*Record) {
 	pr, cl := t.proto, t.claims
 	if cl == nil || len(recs) == 0 {
-		return nil, nil
+		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, fateTimeout)
+	ctx, cancel := context.WithTimeout(ctx, finishedTimeout)
 	defer cancel()
 	_ = cl.log.ReadToEnd(ctx)
 	pr.mu.Lock()
 	defer pr.unlockAndNotify()
 	var held []*lockedRecord
 	for _, r := range recs {
-		fate := cl.log.FateOf(r.lock.from.partition.logKey(), r.lock.offset)
-		switch {
-		case fate == claimlog.Committed || r.lock.committed:
-			committed = append(committed, r)
-		case fate == claimlog.Forgotten:
-			forgotten = append(forgotten, r)
-		default:
+		if isDone, _ := cl.lookUp(r.lock); !isDone && !r.lock.committed {
 			continue
 		}
+		finished = append(finished, r)
 		if r.lock.stage == delivered && !r.wasStaged {
 			held = append(held, r.lock)
 		}
 	}
 	cl.acknowledge(held)
-	return committed, forgotten
+	return finished
 }
 
-// A loop or sink follows the claim log while it has records in their last delivery. Otherwise:
-//
-//  1. A lock is lost. The group archives the record, and its start offset passes it.
-//  2. A member writes a checkpoint with that offset as the floor, and trims the log.
-//  3. The record's dead letter or output cannot be committed, since the record counts as done.
-//
-// While the member follows the log, its view ignores floors above those records: see claimlog.Log.Hold.
-// If the member still misses a trimmed entry, its rebuilt view cannot tell an archived record from a
-// committed one, and the member only reports the record.
-
-// follow adds a fetched record to cl.followed if it is in its last delivery, and starts followLoop for
-// the first such record. mu is held.
-func (cl *claims) follow(r *lockedRecord) {
-	if !r.isLastDelivery() || cl.proto.isClosing() {
-		return
-	}
-	cl.followed = append(cl.followed, r)
-	if len(cl.followed) == 1 {
-		cl.proto.work.Go(cl.followLoop)
-	}
-}
-
-// followLoop reads the log until no record is followed.
-func (cl *claims) followLoop() {
-	failures := 0
-	for cl.holdFollowed() {
-		err := cl.log.ReadMore(cl.proto.closing) // Poll and Commit report the log's errors
-		if err == nil {
-			failures = 0
-			continue
-		}
-		failures++
-		backoff.Sleep(cl.proto.closing, failures)
-	}
-}
-
-// holdFollowed removes the records that the member can no longer commit from cl.followed, and keeps the
-// view's floors from passing the others. It reports whether any are left.
-func (cl *claims) holdFollowed() bool {
-	pr := cl.proto
-	pr.mu.Lock()
-	defer pr.mu.Unlock()
-	from := make(map[claimlog.Partition]int64)
-	cl.followed = slices.DeleteFunc(cl.followed, func(r *lockedRecord) bool {
-		p := r.from.partition.logKey()
-		fate := cl.log.FateOf(p, r.offset)
-		r.committed = r.committed || fate == claimlog.Committed // the floor may pass it from now on
-		isAbandoned := !r.withMember && r.stage != buffered && r.stage != staged
-		isFinished := fate != claimlog.Unfinished || r.acked
-		mayStillFinish := !isAbandoned && !pr.isClosing()
-		if isFinished || !mayStillFinish || !r.isLastDelivery() {
-			return true
-		}
-		if lowest, ok := from[p]; !ok || r.offset < lowest {
-			from[p] = r.offset
-		}
-		return false
-	})
-	cl.log.Hold(from)
-	return len(from) > 0
+// lookUp reports whether the log, as far as it has been read, lists a record as done, or has an open claim on it.
+func (cl *claims) lookUp(r *lockedRecord) (isDone, isClaimed bool) {
+	done, claimed := cl.log.Known(r.from.partition.logKey(), claimlog.Ranges{{First: r.offset, Last: r.offset}})
+	return len(done) > 0, len(claimed) > 0
 }

@@ -21,10 +21,11 @@ func (pr *protocol) checkLock(r *Record) (left time.Duration, isReturned bool) {
 		// Its transaction was aborted after the lock was lost, or a fetch detected the expiry.
 		return 0, false
 	case l.stage != delivered:
-		l.withMember = false
 		return 0, true
 	case r.wasStaged: // after an abort, the member has polled the record again, as another Record
 		return 0, true
+	case l.from.needsNoLock:
+		return defaultLock, false
 	case left <= 0 || l.from.lost():
 		return 0, false
 	}
@@ -40,15 +41,6 @@ func (pr *protocol) eachUntouched(recs []*Record, fn func(i int)) {
 		if r.lock.isUntouched() {
 			fn(i)
 		}
-	}
-}
-
-// abandon notes that the loop or sink will not finish the records, so the claim log need not be followed for them.
-func (pr *protocol) abandon(recs []*Record) {
-	pr.mu.Lock()
-	defer pr.mu.Unlock()
-	for _, r := range recs {
-		r.lock.withMember = false
 	}
 }
 

@@ -13,13 +13,16 @@ import (
 //   - After Close has begun, the error matches [ErrClosed]. After the netclient is closed, it matches
 //     kgo.ErrClientClosed.
 //   - Once a Poll or a transaction has found the claim log unusable, it matches [ErrClaimLogConfig] or
-//     [ErrClaimLogLost]. If a transaction needs a claim log and the consumer has none, it matches
-//     [ErrTransactionalAcksUnsupported]. If you fix the cause and the failed step then succeeds, Err is nil again.
+//     [ErrClaimLogLost]. If the consumer cannot set up its group, it matches [ErrGroupNotSetUp]. If you fix the
+//     cause and the failed step then succeeds, Err is nil again.
 //
 // Err is nil before the first Poll, and while the consumer retries by itself: during an outage, after it has lost its
 // membership or its locks, and while a topic or an ACL of its input is missing. Poll reports those errors. One
 // outage is an exception: if the first Poll gets no start offset for a partition for 20 s, the group may have been
 // deleted, so the error is ErrClaimLogConfig.
+//
+// Err is also nil after [ErrTransactionalAcksUnsupported]. That worker has records and no claim log, so each of its
+// restarts would bring the records closer to being lost. It should hold them, and keep reporting the error.
 func (c *Consumer) Err() error {
 	pr := &c.proto
 	if pr.tc == nil {
@@ -35,7 +38,7 @@ func (c *Consumer) Err() error {
 		return pr.fail(opStopped, kgo.ErrClientClosed)
 	default:
 	}
-	if err := cmp.Or(c.txns.readFault.err, c.txns.writeFault.err); err != nil {
+	if err := cmp.Or(pr.setUpFault.err, c.txns.readFault.err, c.txns.writeFault.err); err != nil {
 		return pr.fail(opStopped, err)
 	}
 	return nil
@@ -43,19 +46,19 @@ func (c *Consumer) Err() error {
 
 const opStopped = "stopped"
 
-// claimLogFault is why one use of the claim log fails until a person acts. protocol.mu guards it.
-type claimLogFault struct{ err error }
+// fault is why one step of the consumer fails until a person acts. protocol.mu guards it.
+type fault struct{ err error }
 
 // note takes the result of an attempt. A transient error shows neither a fault nor its end.
-func (f *claimLogFault) note(err error) {
-	needsPerson := errors.Is(err, ErrClaimLogConfig) || errors.Is(err, ErrClaimLogLost) || errors.Is(err, ErrTransactionalAcksUnsupported)
+func (f *fault) note(err error) {
+	needsPerson := errors.Is(err, ErrClaimLogConfig) || errors.Is(err, ErrClaimLogLost) || errors.Is(err, ErrGroupNotSetUp)
 	if err == nil || needsPerson {
 		f.err = err
 	}
 }
 
 // noteResult calls f.note. mu is not held.
-func (t *transactions) noteResult(f *claimLogFault, err error) {
+func (t *transactions) noteResult(f *fault, err error) {
 	t.proto.mu.Lock()
 	defer t.proto.mu.Unlock()
 	f.note(err)

@@ -21,8 +21,8 @@ type transactions struct {
 	commitsKnownAt time.Time                               // when the brokers are assumed to have the markers of all commits so far
 
 	// A log that can be read may still reject claims, so a successful read must not end a write's fault.
-	readFault  claimLogFault // of checking, reading and validating
-	writeFault claimLogFault // of staging records and writing their claim
+	readFault  fault // of checking, reading and validating
+	writeFault fault // of staging records, and of writing their claim or a note
 }
 
 func (t *transactions) init(pr *protocol) {
@@ -35,7 +35,7 @@ func (t *transactions) init(pr *protocol) {
 }
 
 // The protocol calls the methods below and no others: first those for Poll, then those for a fetch
-// response, those for renewals, and last those for closing.
+// response, those for marks, those for renewals, and last those for closing.
 
 // prepare returns nil once Poll may fetch. It checks the claim log or, without one, that no member of
 // the group in this process uses one.
@@ -76,16 +76,26 @@ func (t *transactions) checkClaimLog() error {
 	return t.claims.awaitedClaim()
 }
 
-// hasFound reports whether the finder has dropped records for the source. Poll then returns even without
+// hasFound reports whether the finder has records for a dead-letter topic. Poll then returns even without
 // records, so that the source can take them. mu is held.
-func (t *transactions) hasFound() bool { return t.finder() != nil && len(t.finder().found) > 0 }
+func (t *transactions) hasFound() bool { return t.claims != nil && len(t.claims.finder.letters) > 0 }
 
-// wantMarkers reports whether a fetch must pass its transaction markers to sawMarkers.
-func (t *transactions) wantMarkers() bool { return t.finder() != nil }
+// takeRecovered returns up to limit records that the group has dropped. mu is held.
+func (t *transactions) takeRecovered(limit int) []*Record {
+	if t.claims == nil {
+		return nil
+	}
+	return t.claims.finder.recovery.take(limit)
+}
 
-// sawMarkers passes the offsets of fetched markers to the finder. mu is held.
-func (t *transactions) sawMarkers(p *sharePartition, offsets []int64) {
-	t.finder().sawMarkers(p.logKey(), offsets)
+// losesDropped reports whether a record is lost if the group drops it.
+func (t *transactions) losesDropped() bool { return t.claims == nil }
+
+// sawGaps takes the offsets that a fetch has acquired, and for which it has no record. mu is held.
+func (t *transactions) sawGaps(p *sharePartition, gaps []ackRange) {
+	if t.claims != nil {
+		t.claims.notes.sawGaps(p.logKey(), gaps)
+	}
 }
 
 // stagesAtLeaders reports whether a transaction's acknowledgements go to the partitions' leaders, as in KIP-1289.
@@ -105,10 +115,27 @@ func (t *transactions) markRedelivered(key partitionKey, isRedelivered func(*loc
 // withholdInDoubt takes the fetched records that a transaction may already have committed, and sets
 // their claim to claimInDoubt. The caller buffers the others. mu is held.
 func (t *transactions) withholdInDoubt(acq *acquisition) {
-	if t.claims != nil && !t.proto.isLeaving() {
+	if t.claims == nil {
+		return
+	}
+	t.claims.notes.sawDeliveries(acq)
+	if !t.proto.isLeaving() {
 		t.claims.withholdInDoubt(acq)
 	}
 }
+
+// marked takes a record that has just got its mark. With a claim log, the mark may have to wait for a note. mu is held.
+func (t *transactions) marked(r *lockedRecord) {
+	if t.claims != nil {
+		t.claims.notes.marked(r)
+	}
+}
+
+// writeNote starts to write the note that marks are waiting for, unless one is being written. mu is held.
+func (t *transactions) writeNote() { t.claims.notes.startWriting() }
+
+// isWritingNote reports whether marks will get their note without another call of writeNote. mu is held.
+func (t *transactions) isWritingNote() bool { return t.claims != nil && t.claims.notes.isWriting }
 
 // isRenewing reports whether AutoRenew covers the records that s has staged. mu is held.
 func (t *transactions) isRenewing(s *txnsession.Session) bool { return !t.renewing[s].IsZero() }
@@ -151,10 +178,11 @@ func (t *transactions) closeWhenSettled() {
 	}
 }
 
-// dropInDoubt discards the in-doubt records, which Close releases. mu is held.
-func (t *transactions) dropInDoubt() {
+// dropWithheld discards the in-doubt records, which Close releases, and those that the finder has found. mu is held.
+func (t *transactions) dropWithheld() {
 	if t.claims != nil {
 		t.claims.dropAll()
+		t.claims.finder.recovery.dropAll()
 	}
 }
 

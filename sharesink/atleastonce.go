@@ -131,7 +131,7 @@ func (a *atLeastOnce) Flush(ctx context.Context) error {
 // accept its dead letters while another rejects them.
 func (a *atLeastOnce) Reject(ctx context.Context, recs []*shareconsumer.Record, letters []*kgo.Record) error {
 	if letters == nil {
-		a.source.MarkAcks(a.source.AckOfRejected(), a.source.StillLocked(recs))
+		a.source.Finish(a.source.AckOfRejected(), a.source.Finishable(recs))
 		return nil
 	}
 	var written []*shareconsumer.Record // guarded by a.mu, since promises still run if ctx is done
@@ -148,9 +148,9 @@ func (a *atLeastOnce) Reject(ctx context.Context, recs []*shareconsumer.Record, 
 	a.mu.Lock()
 	done := slices.Clone(written)
 	a.mu.Unlock()
-	done = a.source.StillLocked(done) // a lock may have expired before its dead letter was written
+	done = a.source.Finishable(done) // a lock may have expired before its dead letter was written
 	a.deadLettered.add(done)
-	a.source.MarkAcks(a.source.AckOfRejected(), done)
+	a.source.Finish(a.source.AckOfRejected(), done)
 	if err != nil {
 		return &member.DeadLetterError{Err: err}
 	}
@@ -165,7 +165,7 @@ func (a *atLeastOnce) Commit(ctx context.Context, commit scheduler.Commit[*share
 	}
 	a.mu.Unlock()
 	for _, c := range commit.Calls {
-		a.source.MarkAcks(kgo.AckAccept, c.Accepted)
+		a.source.Finish(kgo.AckAccept, c.Accepted)
 	}
 	err := a.source.FlushAcks(ctx)
 	a.mu.Lock()

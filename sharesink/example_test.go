@@ -46,11 +46,6 @@ func ExampleWorker() {
 		return
 	}
 	defer nc.Close()
-	err = shareconsumer.SetGroupConfig(ctx, nc, "printers", map[string]string{"share.auto.offset.reset": "earliest"})
-	if err != nil {
-		fmt.Println(err)
-		return
-	}
 	if err := write(ctx, cluster, "two coffees", "one cake"); err != nil {
 		fmt.Println(err)
 		return

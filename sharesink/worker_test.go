@@ -46,7 +46,6 @@ func runSink(ctx context.Context, nc *netclient.Client) error {
 		Mode:                  sharesink.ExactlyOnce, // the default is AtLeastOnce
 		TransactionalIDPrefix: "invoices-host1",      // unique per worker, stable across restarts
 		DeadLetterTopic:       "orders-unreadable",
-		DeadLetterDropped:     true,
 		Tasks:                 2,
 	}, func() sharesink.Task { return new(invoices) })
 	if err != nil {

@@ -91,7 +91,7 @@ func (s setup) onThreeBrokers() setup {
 func TestRecordThatKillsTheProcessIsTheOnlyDeadLetter(t *testing.T) {
 	serialAndConcurrent(t, []setup{withClaims.onThreeBrokers()}, 4, func(k *kit, concurrency txnloop.Opt) {
 		k.produce(120)
-		opts := []txnloop.Opt{concurrency, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped()}
+		opts := []txnloop.Opt{concurrency, txnloop.DeadLetters(k.letters)}
 		for range 5 {
 			k.crashAt(k.process(), 40, opts...)
 		}

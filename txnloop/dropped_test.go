@@ -23,10 +23,10 @@ const opFind = "find dropped records"
 var withClaimsAnywhere = []setup{withClaims, kafkaShare}
 
 func (k *kit) finding(h txnloop.Handler, opts ...txnloop.Opt) *process {
-	return k.run(h, append(opts, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped())...)
+	return k.run(h, append(opts, txnloop.DeadLetters(k.letters))...)
 }
 
-// storeBaseline runs a loop with the option, until it has processed one more record.
+// storeBaseline runs a loop until it has processed one more record.
 func (k *kit) storeBaseline() {
 	k.Helper()
 	k.produce(1)
@@ -36,7 +36,15 @@ func (k *kit) storeBaseline() {
 }
 
 // drop makes the group give up on its next n records, as it does when their deliveries are used up.
-func (k *kit) drop(n int) (numbers []int) {
+func (k *kit) drop(n int) []int {
+	k.Helper()
+	numbers, partitions := k.passWithoutClaims(n)
+	require.NoError(k, shareconsumer.MarkDropped(k.Context(), k.nc, k.claimLog(), k.group, k.in, partitions...))
+	return numbers
+}
+
+// passWithoutClaims has a member without the claim log reject the group's next n records.
+func (k *kit) passWithoutClaims(n int) (numbers []int, partitions []int32) {
 	k.Helper()
 	c, err := shareconsumer.New(k.nc, k.group, shareconsumer.Topics(k.in))
 	require.NoError(k, err)
@@ -45,11 +53,12 @@ func (k *kit) drop(n int) (numbers []int) {
 		require.NoError(k, err)
 		for _, r := range b.Records {
 			numbers = append(numbers, number(r.Record))
+			partitions = append(partitions, r.Partition)
 			r.Ack(kgo.AckReject)
 		}
 	}
 	require.NoError(k, c.Close(k.Context()))
-	return numbers
+	return numbers, partitions
 }
 
 // produceInTransaction writes the next n numbers, which count as input only if it commits.
@@ -141,7 +150,7 @@ func TestPatternFindsDroppedRecordsInAnIdleTopic(t *testing.T) {
 		k.produce(2)
 		dropped := k.drop(2)
 		in := txnloop.ShareGroupMatching(k.group, regexp.MustCompile("^"+k.in+"$"), shareconsumer.ClaimLog(k.claimLog()))
-		k.process().run(in, k.mirror, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped())
+		k.process().run(in, k.mirror, txnloop.DeadLetters(k.letters))
 		k.finished(dropped...)
 	})
 }
@@ -169,7 +178,7 @@ func TestCheckpointsKeepTheGapOfADroppedRecord(t *testing.T) {
 		dropped := k.drop(1)
 		p := k.process()
 		unreadable := p.onGapReads(faultnet.CutBefore)
-		p.run(k.source(), k.mirror, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped())
+		p.run(k.source(), k.mirror, txnloop.DeadLetters(k.letters))
 		for range 6 {
 			k.produce(1)
 			k.pass(10 * time.Second)
@@ -187,8 +196,8 @@ func TestCheckpointsKeepTheGapOfADroppedRecord(t *testing.T) {
 	})
 }
 
-// The first process sees the markers in its share fetches. The second exits before it searches.
-func TestMarkersAreFetchedAtMostOnce(t *testing.T) {
+// The first process sees the markers in its share fetches. The second exits before it searches, and has noted them.
+func TestMarkersAreNotFetchedAgain(t *testing.T) {
 	on(t, []setup{withClaims}, 1, func(k *kit) {
 		reads := func(transactions int, lifetime time.Duration) int {
 			for range transactions {
@@ -196,7 +205,7 @@ func TestMarkersAreFetchedAtMostOnce(t *testing.T) {
 			}
 			p := k.process()
 			gaps := p.onGapReads(faultnet.Rewrite)
-			p.run(k.source(), k.mirror, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped())
+			p.run(k.source(), k.mirror, txnloop.DeadLetters(k.letters))
 			k.pass(lifetime)
 			require.NoError(k, p.stop())
 			k.finished()
@@ -204,14 +213,13 @@ func TestMarkersAreFetchedAtMostOnce(t *testing.T) {
 		}
 		require.Zero(k, reads(3, time.Minute))
 		require.Zero(k, reads(2, 400*time.Millisecond))
-		require.Equal(k, 2, reads(0, time.Minute))
 		require.Zero(k, reads(0, time.Minute))
 	})
 }
 
 func TestRecordsBeforeTheBaselineAreNotDropped(t *testing.T) {
 	for name, skip := range map[string]func(*kit){
-		"accepted without a claim":       func(k *kit) { k.drop(10) },
+		"accepted without a claim":       func(k *kit) { k.passWithoutClaims(10) },
 		"a group that starts at the end": func(k *kit) { k.config(map[string]string{"share.auto.offset.reset": "latest"}) },
 		"deleted":                        func(k *kit) { k.deleteInputBelow(10) },
 	} {
@@ -260,25 +268,7 @@ func TestDroppedRecordsThatRetentionRemovedAreReported(t *testing.T) {
 	})
 }
 
-// A member without the option works beside the verified offsets, but its checkpoint forgets the gap.
-func TestGapThatAMemberWithoutTheOptionPassedIsReported(t *testing.T) {
-	on(t, []setup{withClaims}, 1, func(k *kit) {
-		k.storeBaseline()
-		k.produce(1)
-		k.drop(1)
-		k.produce(1)
-		without := k.run(k.mirror)
-		without.awaitRecords(1)
-		require.NoError(k, without.stop())
-
-		p := k.finding(k.mirror)
-		require.ErrorContains(k, p.awaitFailure(opFind).Err, "between offsets 0 and 2")
-		k.pass(time.Minute)
-		require.Len(k, p.failed(opFind), 1)
-	})
-}
-
-func TestLongForwardResetMustBeConfirmed(t *testing.T) {
+func TestForwardResetMustBeConfirmed(t *testing.T) {
 	for name, confirm := range map[string]func(*kit){
 		"MarkSkipped": func(k *kit) {
 			require.NoError(k, shareconsumer.MarkSkipped(k.Context(), k.nc, k.claimLog(), k.group, k.in))
@@ -297,11 +287,13 @@ func TestLongForwardResetMustBeConfirmed(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			on(t, []setup{withClaims}, 1, func(k *kit) {
 				k.storeBaseline()
-				k.produce(10_001)
+				k.produce(3)
 				k.moveGroupTo(int64(k.sent))
 				err := k.finding(k.mirror).wait()
 				require.ErrorIs(k, err, shareconsumer.ErrClaimLogConfig)
-				require.ErrorContains(k, err, "offsets 1 to 10001")
+				require.ErrorContains(k, err, "between offsets 1 and 3")
+				pattern := txnloop.ShareGroupMatching(k.group, regexp.MustCompile("^"+k.in+"$"), shareconsumer.ClaimLog(k.claimLog()))
+				require.ErrorIs(k, k.process().run(pattern, k.mirror).wait(), shareconsumer.ErrClaimLogConfig)
 
 				confirm(k)
 				k.storeBaseline()
@@ -335,10 +327,31 @@ func TestMarkSkippedLeavesOtherPartitionsAlone(t *testing.T) {
 	})
 }
 
-func TestDeadLetterDroppedNeedsATopicAndAClaimLog(t *testing.T) {
-	on(t, []setup{withKIP1289}, 1, func(k *kit) {
-		_, err := txnloop.New(k.nc, k.source(), k.mirror, txnloop.DeadLetterDropped())
-		require.ErrorContains(k, err, "requires DeadLetters")
-		require.ErrorIs(k, k.finding(k.mirror).wait(), shareconsumer.ErrClaimLogConfig)
+func TestDroppedRecordsReachTheHandlerWithoutADeadLetterTopic(t *testing.T) {
+	on(t, []setup{withClaims}, 2, func(k *kit) {
+		k.storeBaseline()
+		k.produce(40)
+		k.drop(40)
+		p := k.run(k.mirror, txnloop.Members(3))
+		k.finished()
+		require.NoError(k, p.stop())
+		require.Empty(k, slices.Concat(p.failed(opFind), p.failed("last delivery")))
+	})
+}
+
+// Kafka drops the records with the fifth restart.
+func TestRestartsDuringAnOutageLoseNothing(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		k.produce(10)
+		for range 8 {
+			p := k.run(func(context.Context, *txnloop.Tx, []*kgo.Record) error { return txnloop.Retriable(errBad) })
+			k.pass(20 * time.Second)
+			require.NoError(k, p.stop())
+		}
+		offsets, err := k.admin.DescribeShareGroupOffsets(k.Context(), k.group)
+		require.NoError(k, err)
+		require.Positive(k, offsets[k.group].Offsets[k.in][0].StartOffset, "Kafka has dropped records")
+		k.run(k.mirror)
+		k.finished()
 	})
 }

@@ -237,10 +237,6 @@ func ExampleShareGroup() {
 	d := startDemo("shared")
 	defer d.finish("out")
 
-	must(shareconsumer.CreateClaimLog(d.ctx, d.nc, "ktxn-claims", nil))
-	must(shareconsumer.SetGroupConfig(d.ctx, d.nc, "shouters", map[string]string{
-		"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed",
-	}))
 	loop, err := txnloop.New(d.nc, txnloop.ShareGroup("shouters", []string{"in"}), txnloop.Each(shout))
 	must(err)
 	must(loop.Run(d.ctx))

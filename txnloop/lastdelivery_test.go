@@ -217,7 +217,7 @@ func pollAndMark(e *bubble.Env, status kgo.AckStatus) {
 
 // shareconsumer's TestBrokerDeadLettersARecordThatAClaimHasCommitted has the same crash with the broker's
 // dead letters.
-func TestDeadLetterDroppedSparesARecordThatWasCommittedInItsLastDelivery(t *testing.T) {
+func TestFinderSparesARecordThatWasCommittedInItsLastDelivery(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		e.Write("tea")

@@ -178,9 +178,6 @@ func TestLongPostponementSurvivesRestartsOnlyInAConsumerGroup(t *testing.T) {
 					k.finished(0)
 					return
 				}
-				if k.share {
-					opts = append(opts, txnloop.DeadLetterDropped())
-				}
 				p := k.run(whenDue, opts...)
 				k.pass(delay + time.Minute)
 				require.NoError(k, p.stop())

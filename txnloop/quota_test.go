@@ -71,7 +71,7 @@ func TestSearchForDroppedRecordsNeedsAQuotaOfThreeTimesTheInput(t *testing.T) {
 		defer nc.Close()
 		loop, err := txnloop.New(nc, txnloop.ShareGroup("shared-billing", []string{"orders"}),
 			func(context.Context, *txnloop.Tx, []*kgo.Record) error { return nil },
-			txnloop.Members(3), txnloop.DeadLetters("bad-orders"), txnloop.DeadLetterDropped())
+			txnloop.Members(3), txnloop.DeadLetters("bad-orders"))
 		require.NoError(t, err)
 		var running sync.WaitGroup
 		defer running.Wait()

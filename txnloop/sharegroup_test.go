@@ -28,7 +28,7 @@ func billShared(ctx context.Context, nc *netclient.Client, bill txnloop.Handler)
 		return err
 	}
 	loop, err := txnloop.New(nc, txnloop.ShareGroup("shared-billing", []string{"orders"}), bill,
-		txnloop.DeadLetters("bad-orders"), txnloop.DeadLetterDropped())
+		txnloop.DeadLetters("bad-orders"))
 	if err != nil {
 		return err
 	}

@@ -175,9 +175,6 @@ func TestTwentyPausesCostARecordAtMostOneDelivery(t *testing.T) {
 				k.config(map[string]string{"share.delivery.count.limit": tc.limit})
 				k.produce(40)
 				opts := []txnloop.Opt{concurrency, txnloop.DeadLetters(k.letters)}
-				if k.claims {
-					opts = append(opts, txnloop.DeadLetterDropped())
-				}
 				p := k.process()
 				highest := p.highestDelivery()
 				p.run(k.source(), oneByOne(k.taking(1100*time.Millisecond)), opts...)

@@ -138,7 +138,7 @@ func TestDroppedRecordsAreDeadLetteredInTheirTraces(t *testing.T) {
 		k.produce(3)
 		dropped := k.drop(3)
 		tr := newTracer()
-		k.processWith(tr).run(k.source(), k.mirror, txnloop.DeadLetters(k.letters), txnloop.DeadLetterDropped())
+		k.processWith(tr).run(k.source(), k.mirror, txnloop.DeadLetters(k.letters))
 		k.finished(dropped...)
 		for _, r := range k.records(k.letters) {
 			require.Contains(k, r.Headers, kgo.RecordHeader{Key: "h", Value: []byte(firstTrace(r))})

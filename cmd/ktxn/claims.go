@@ -76,8 +76,8 @@ func (a *app) claimsCreateCommand() *cobra.Command {
 		Use:   "create",
 		Short: "Create a claim log, or validate an existing one",
 		Long: `Create the topic that makes share groups exactly once: one partition, unlimited
-retention, and the replication of the transaction log. An existing topic is only
-validated.`,
+retention, and the replication of the transaction log. The members of a new group
+do that themselves if they may. An existing topic is only validated.`,
 		Args: cobra.NoArgs,
 	}
 	topic := addClaimLogFlag(cmd)
@@ -213,20 +213,8 @@ even if its output was committed before.`,
 
 func (a *app) bumpGeneration(ctx context.Context, topic, group string, flags changeFlags) (generationBump, error) {
 	bump := generationBump{ClaimLog: topic, Group: group, DryRun: flags.dryRun}
-	c, log, err := a.inspectClaimLog(ctx, topic, group)
-	if err == nil {
-		err = claimLogDefect(log)
-	}
-	switch {
-	case err != nil:
-		return bump, err
-	case !log.Exists:
-		return bump, fmt.Errorf("claim log %q does not exist; name the group's with --claim-log", topic)
-	case log.Group == nil:
-		err = fmt.Errorf("claim log %q has no claims of group %q to discard; list its groups with", topic, group)
-		return bump, &remedyError{err, a.suggestCommand("claims", "status", "--claim-log", topic)}
-	}
-	if err := requireStoppedShareGroup(ctx, c, group); err != nil {
+	c, log, err := a.inspectStoppedGroup(ctx, topic, group)
+	if err != nil {
 		return bump, err
 	}
 	a.notef("A bump discards the claims of group %s for all of its topics, and cannot be undone.", group)
@@ -252,6 +240,25 @@ func (a *app) bumpGeneration(ctx context.Context, topic, group string, flags cha
 		return bump, &remedyError{err, a.suggestCommand(withOperands([]string{"claims", "status", "--claim-log", topic}, group)...)}
 	}
 	return bump, nil
+}
+
+// inspectStoppedGroup is inspectClaimLog for a command that changes a group's state in the log. It fails unless the
+// log is usable and lists the group, and the group has no members.
+func (a *app) inspectStoppedGroup(ctx context.Context, topic, group string) (*cluster, *claimlog.Status, error) {
+	c, log, err := a.inspectClaimLog(ctx, topic, group)
+	if err == nil {
+		err = claimLogDefect(log)
+	}
+	switch {
+	case err != nil:
+		return nil, nil, err
+	case !log.Exists:
+		return nil, nil, fmt.Errorf("claim log %q does not exist; name the group's with --claim-log", topic)
+	case log.Group == nil:
+		err = fmt.Errorf("claim log %q has no claims of group %q; list its groups with", topic, group)
+		return nil, nil, &remedyError{err, a.suggestCommand("claims", "status", "--claim-log", topic)}
+	}
+	return c, log, requireStoppedShareGroup(ctx, c, group)
 }
 
 // requireStoppedShareGroup fails if a group has members. After a bump, they would process their

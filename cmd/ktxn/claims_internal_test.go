@@ -49,7 +49,7 @@ func TestClaimsCommandsFollowAGroupThroughAReset(t *testing.T) {
 		}))
 		source := txnloop.ShareGroup(group, []string{k.input}, shareconsumer.ClaimLog(topic))
 		k.produce(k.order(0, "a", "1"), k.order(0, "a", "2"), k.order(0, "a", "3"), k.order(1, "b", "4"))
-		loop, stopAfter := k.startLoop(source, txnloop.DeadLetterDropped())
+		loop, stopAfter := k.startLoop(source)
 		k.awaitLoop(loop, 4)
 		k.awaitMarkers(topic)
 		require.Contains(t, k.ktxn(exitFailed, "claims", "bump", log, group, "--yes").stderr, "still has members")
@@ -89,7 +89,7 @@ func TestClaimsCommandsFollowAGroupThroughAReset(t *testing.T) {
 		require.Equal(t, int64(1), status.Group.Generation)
 		require.Equal(t, int64(-1), status.Group.Partitions[0].LastDone)
 
-		_, stopAfter = k.startLoop(source, txnloop.DeadLetterDropped())
+		_, stopAfter = k.startLoop(source)
 		stopAfter(4) // all are processed again
 	})
 }

@@ -49,6 +49,7 @@ type claimGroupStatus struct {
 	Generation     int64                  `json:"generation"`
 	LastCheckpoint *claimLogEntry         `json:"last_checkpoint"`
 	Partitions     []claimPartitionStatus `json:"partitions"`
+	WithoutClaim   []passedRecords        `json:"without_claim"`
 }
 
 // claimPartitionStatus has -1 for an unknown number.
@@ -68,19 +69,22 @@ func (a *app) claimsStatusCommand() *cobra.Command {
 		Use:   "status [GROUP]",
 		Short: "Show a claim log's health, and a share group's progress in it",
 		Long: `Show a claim log's settings, size and open claims. With GROUP, also show that
-group's generation, last checkpoint and progress. Writes nothing, and exits with
-4 if it finds a problem.`,
+group's generation, last checkpoint and progress, and the records that it has
+passed without a claim. Writes nothing, and exits with 4 if it finds a problem.`,
 		Args: cobra.MaximumNArgs(1),
 	}
 	topic := addClaimLogFlag(cmd)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		group := strings.Join(args, "")
-		_, log, err := a.inspectClaimLog(cmd.Context(), *topic, group)
+		c, log, err := a.inspectClaimLog(cmd.Context(), *topic, group)
 		if err != nil {
 			return err
 		}
 		a.noteHiddenClaimLogConfigs(log)
 		status := newClaimLogStatus(*topic, group, log)
+		if log.Group != nil {
+			status.addPassed(readPassed(cmd.Context(), c, group, log.Group.Partitions))
+		}
 		if a.format == formatJSON {
 			err = printJSON(a.stdout, status)
 		} else if log.Exists && log.Unreadable == nil {
@@ -156,6 +160,18 @@ func newClaimLogStatus(topic, group string, log *claimlog.Status) claimLogStatus
 	return s
 }
 
+// addPassed adds the result of readPassed to the status of a group.
+func (s *claimLogStatus) addPassed(passed []passedRecords, err error) {
+	s.Group.WithoutClaim = append([]passedRecords{}, passed...)
+	switch {
+	case err != nil:
+		s.Problems = append(s.Problems, err.Error())
+	case len(passed) > 0:
+		s.Problems = append(s.Problems, "the group has passed records without a claim; running members get them back, "+
+			"and if the members fail to start, run ktxn claims skip or ktxn claims recover")
+	}
+}
+
 func (a *app) printClaimLogStatus(s claimLogStatus) error {
 	field := func(name, format string, args ...any) {
 		fmt.Fprint(a.stdout, a.pageOf(a.stdout).paragraph(fmt.Sprintf("%-17s", name), fmt.Sprintf(format, args...)))
@@ -180,6 +196,9 @@ func (a *app) printClaimLogStatus(s claimLogStatus) error {
 		field("Last checkpoint", "none")
 	} else {
 		field("Last checkpoint", "offset %d at %s", g.LastCheckpoint.Offset, recordTime(g.LastCheckpoint.Time))
+	}
+	for _, passed := range g.WithoutClaim {
+		field("Without a claim", "%s", passed)
 	}
 	fmt.Fprintln(a.stdout)
 	header := []string{"TOPIC", "PARTITION", "DONE BELOW", "LAST DONE", "VERIFIED", "START OFFSET", "LAG"}

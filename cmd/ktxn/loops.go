@@ -8,7 +8,8 @@ import (
 
 func (a *app) loopCommands() []*cobra.Command {
 	return []*cobra.Command{
-		parentCommand("claims", "Set up and inspect a share group's claim log", a.claimsCreateCommand(), a.claimsStatusCommand(), a.claimsBumpCommand()),
+		parentCommand("claims", "Set up and inspect a share group's claim log", a.claimsCreateCommand(), a.claimsStatusCommand(), a.claimsBumpCommand(),
+			a.claimsSkipCommand(), a.claimsRecoverCommand()),
 		parentCommand("dlq", "List and replay dead letters", a.dlqListCommand(), a.dlqReplayCommand()),
 	}
 }

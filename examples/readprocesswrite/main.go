@@ -157,16 +157,8 @@ func runOn(ctx context.Context, cluster *examplekit.Cluster, cfg config, lines [
 	a.logf("input     %d lines in topic %s, read by a %s group", len(lines), a.in, map[bool]string{true: "share", false: "consumer"}[a.shared])
 	if a.shared && cfg.brokers != "" {
 		a.claimLog = name + "-claims"
-		if err := shareconsumer.CreateClaimLog(ctx, nc, a.claimLog, nil); err != nil {
-			return proof{}, err
-		}
 		topics = append(topics, a.claimLog)
 		a.logf("claims    in topic %s, so that no line is committed twice", a.claimLog)
-	}
-	if a.shared {
-		if err := shareconsumer.SetGroupConfig(ctx, nc, name, map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}); err != nil {
-			return proof{}, err
-		}
 	}
 	words := 0
 	for _, n := range count(strings.Join(lines, "\n")) {

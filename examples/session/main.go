@@ -80,9 +80,6 @@ func run(ctx context.Context, brokers string, out io.Writer) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, d.cluster.DeleteTopics(context.WithoutCancel(ctx), topics...)) }()
-	if err := d.worker.setUp(ctx, d.nc); err != nil {
-		return err
-	}
 	defer func() { err = errors.Join(err, d.cluster.DeleteTopics(context.WithoutCancel(ctx), d.worker.claims)) }()
 
 	return d.show(ctx)

@@ -24,7 +24,6 @@ func TestBrokerOutageShipsEachOrderOnce(t *testing.T) {
 			}
 			return nil
 		}
-		require.NoError(t, w.setUp(ctx, e.Client))
 		err := w.run(ctx, e.Client)
 		require.ErrorIs(t, err, ctx.Err(), "only the context stops the worker")
 		return nil

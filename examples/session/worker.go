@@ -30,21 +30,10 @@ type worker struct {
 	onSkip func(shareconsumer.Range)
 }
 
-// setUp creates the claim log and configures the share group. Every process may repeat it.
+// run ships orders until ctx is done or an error stops it. A restart ships no order twice.
 //
 // No released Kafka can put acknowledgements into a transaction. Each transaction therefore lists
 // its input offsets in the claim log, and the consumer skips the orders that are committed there.
-func (w *worker) setUp(ctx context.Context, nc *netclient.Client) error {
-	if err := shareconsumer.CreateClaimLog(ctx, nc, w.claims, nil); err != nil {
-		return err
-	}
-	return shareconsumer.SetGroupConfig(ctx, nc, w.group, map[string]string{
-		"share.auto.offset.reset": "earliest",       // Kafka's default skips what the topic has
-		"share.isolation.level":   "read_committed", // and delivers aborted records
-	})
-}
-
-// run ships orders until ctx is done or an error stops it. A restart ships no order twice.
 func (w *worker) run(ctx context.Context, nc *netclient.Client) error {
 	consumer, err := shareconsumer.New(nc, w.group, shareconsumer.Topics(w.orders),
 		shareconsumer.ClaimLog(w.claims), shareconsumer.AutoRenew()) // keeps the orders locked for a slow committer

@@ -25,27 +25,16 @@ type mirror struct {
 // configure returns the configuration of the workers. It reports whether the
 // cluster can copy exactly once.
 func (m *mirror) configure(ctx context.Context, nc *netclient.Client) (cfg sharesink.Config, exact bool, err error) {
-	// The group starts at the oldest record and never receives records of aborted transactions.
-	err = shareconsumer.SetGroupConfig(ctx, nc, m.name, map[string]string{
-		"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed",
-	})
-	if err != nil {
-		return cfg, false, err
-	}
 	if exact, err = nc.Supports(ctx, netclient.TransactionsV2); err != nil {
 		return cfg, false, err
 	}
 	props := map[string]string{
-		"name": m.name, "share.group.id": m.name, "topics": m.input,
+		"name": m.name, "share.group.id": m.name, "topics": m.input, "claim.log": m.claims,
 		"errors.deadletterqueue.topic.name":  m.deadLetters,
 		"commit.interval.ms":                 "100",
 		"consumer.override.max.poll.records": "40",
 	}
 	if exact {
-		if err := shareconsumer.CreateClaimLog(ctx, nc, m.claims, nil); err != nil {
-			return cfg, false, err
-		}
-		props["claim.log"] = m.claims
 		props["processing.guarantee"] = "exactly_once"
 		// A worker that takes another one's place has the same prefix, and so
 		// aborts the transaction that the other one has left open.

@@ -31,13 +31,6 @@ func billOrder(_ context.Context, order *shareconsumer.Record) (*kgo.Record, err
 }
 
 func run(ctx context.Context, nc *netclient.Client, name string, bill billFunc) error {
-	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
-		return err
-	}
-	settings := map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed"}
-	if err := shareconsumer.SetGroupConfig(ctx, nc, "shared-billing", settings); err != nil {
-		return err
-	}
 	orders, err := shareconsumer.New(nc, "shared-billing", shareconsumer.Topics("orders"),
 		shareconsumer.ClaimLog("ktxn-claims"), shareconsumer.AutoRenew())
 	if err != nil {

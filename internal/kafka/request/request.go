@@ -80,6 +80,16 @@ func DescribeShareGroupOffsets(groups ...string) *kmsg.DescribeShareGroupOffsets
 	return req
 }
 
+// DescribeSharePartitions requests a share group's offsets in some partitions. A coordinator that is unavailable
+// reports no start offset for them, and no error.
+func DescribeSharePartitions(group string, partitions map[string][]int32) *kmsg.DescribeShareGroupOffsetsRequest {
+	req := DescribeShareGroupOffsets(group)
+	for topic, indexes := range partitions {
+		req.Groups[0].Topics = append(req.Groups[0].Topics, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: topic, Partitions: indexes})
+	}
+	return req
+}
+
 // ShareGroupDescribe requests the members of share groups.
 func ShareGroupDescribe(groups ...string) *kmsg.ShareGroupDescribeRequest {
 	req := kmsg.NewPtrShareGroupDescribeRequest()

@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -90,22 +89,9 @@ func (m *Member[R]) release(recs []scheduler.Rejection[R]) scheduler.Result[R] {
 
 const opLastDelivery = "last delivery"
 
-var errForgotten = errors.New("no dead letter is written, because the claim log no longer shows whether another member has committed the records")
-
-// unfinished takes records in their last delivery, and leaves out those that the claim log shows as committed. With
-// a dead-letter topic, it also leaves out and reports those of which the log no longer tells, because they may have
-// been committed too.
+// unfinished takes records in their last delivery, and leaves out those that the claim log lists as done.
 func (m *Member[R]) unfinished(ctx context.Context, last []scheduler.Rejection[R]) []scheduler.Rejection[R] {
-	finished, forgotten := m.locks.Finished(ctx, RecordsOf(last))
-	if len(forgotten) > 0 && m.cfg.DeadLetters.Topic != "" {
-		first := slices.IndexFunc(last, func(r scheduler.Rejection[R]) bool { return r.Record == forgotten[0] })
-		cause := last[first].Err
-		m.cfg.Application.Failed(scheduler.Failure{
-			Op: opLastDelivery, Records: len(forgotten), Fatal: true,
-			Err: fmt.Errorf("%s: %w; %w", listOffsets(m.cfg.Source.AsRead(forgotten)), cause, errForgotten),
-		})
-		finished = append(finished, forgotten...)
-	}
+	finished := m.locks.Finished(ctx, RecordsOf(last))
 	return slices.DeleteFunc(slices.Clone(last), func(r scheduler.Rejection[R]) bool { return slices.Contains(finished, r.Record) })
 }
 

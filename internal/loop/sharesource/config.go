@@ -1,7 +1,6 @@
 package sharesource
 
 import (
-	"errors"
 	"regexp"
 	"time"
 
@@ -9,25 +8,18 @@ import (
 	"github.com/ktxn/ktxn/netclient"
 )
 
-// ErrGroupNotSetUp is the cause if a share group has a default by which records are skipped, or
-// aborted ones processed.
-var ErrGroupNotSetUp = errors.New("the share group is not set up")
-
 // Config configures a share consumer as the source of a member.
 type Config struct {
 	Client *netclient.Client
 	// Pattern, if set, selects the topics.
 	Pattern         *regexp.Regexp
 	DeadLetterTopic string
-	// Transactional requires a claim log or KIP-1289. Without the ClaimLog option, the default topic
-	// is used if it exists.
+	// Transactional means that records are acknowledged in transactions.
 	Transactional bool
-	// FindsDropped makes Poll also return the records that the group has dropped. It requires a claim
-	// log.
-	FindsDropped bool
+	// MayDropRecords means that the consumer has no claim log unless its options name one. It excludes Transactional.
+	MayDropRecords bool
 
-	// ForLoop limits fetches strictly, requires the group's settings to be chosen, and reports why
-	// the member cannot fetch.
+	// ForLoop limits fetches strictly, and reports why the member cannot fetch.
 	ForLoop bool
 	// IDPrefix is what the transactional IDs of a loop's members have before the member ID.
 	IDPrefix string

@@ -39,7 +39,7 @@ type place struct {
 
 var errDropped = errors.New("the share group dropped the record before any transaction committed it, at its delivery limit or by an offset reset")
 
-// Release releases the records that the group will deliver again. It keeps and returns the others: those
+// Release releases the records that the group or the finder will deliver again. It keeps and returns the others: those
 // in their last delivery, and those that the group has dropped already.
 func (s *Source) Release(ctx context.Context, recs []scheduler.Rejection[*Record]) (last []scheduler.Rejection[*Record]) {
 	all := make([]*Record, len(recs))
@@ -48,6 +48,7 @@ func (s *Source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 	}
 	s.learnDeliveryLimit(ctx, all)
 	limit := cmp.Or(s.deliveryLimit.Load(), groupconfig.DefaultDeliveryLimit)
+	recoversDropped := s.HasClaimLog() && s.cfg.DeadLetterTopic == ""
 	var released []*Record
 	isLast := make(map[place]bool) // if the limit is higher than assumed, recs may have two deliveries of a record
 	for _, r := range recs {
@@ -60,7 +61,7 @@ func (s *Source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 		wasDropped := door.Of(s.consumer).WasDropped(r.Record)
 		willBeRedelivered := int64(r.Record.DeliveryCount()) < limit && !wasDropped
 		switch {
-		case willBeRedelivered, isLast[at]:
+		case willBeRedelivered, recoversDropped, isLast[at]:
 			released = append(released, r.Record)
 		case wasDropped:
 			isLast[at] = true
@@ -79,15 +80,14 @@ func (s *Source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 // ReleaseUnpolled carries out [scheduler.ReleaseUnpolled].
 func (s *Source) ReleaseUnpolled() { door.Of(s.consumer).StandBy() }
 
-// Finished returns those of recs that the claim log lists as committed, and those whose fate it has forgotten.
-func (s *Source) Finished(ctx context.Context, recs []*Record) (committed, forgotten []*Record) {
+// Finished returns those of recs that the claim log lists as done.
+func (s *Source) Finished(ctx context.Context, recs []*Record) []*Record {
 	return door.Of(s.consumer).Finished(ctx, recs)
 }
 
 // Drop releases those of recs that are still locked, whatever their delivery count, and waits for the results.
 func (s *Source) Drop(ctx context.Context, recs []*Record) {
-	door.Of(s.consumer).Abandon(recs)
-	s.MarkAcks(kgo.AckRelease, s.StillLocked(recs))
+	s.consumer.MarkAcks(kgo.AckRelease, s.stillLocked(recs)...)
 	_ = s.FlushAcks(ctx) // otherwise they are redelivered when their locks expire
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/share/groupconfig"
 )
 
 // Group returns the name of the share group.
@@ -75,12 +76,12 @@ func (s *Source) Unfetched(ctx context.Context) (map[scheduler.PartitionID]membe
 	return spans, nil
 }
 
-// startsAtEarliest is [groupconfig.Reader.StartsAtEarliest], but reads the group's setting at most once a minute. The
-// ACL for that is optional, and brokers log each denial.
+// startsAtEarliest reports whether the group's share.auto.offset.reset is earliest. It reads the setting at most once a
+// minute, because the member may lack the ACL for that, and brokers log each denial.
 func (s *Source) startsAtEarliest(ctx context.Context) bool {
 	l := &s.lookups
 	if time.Since(l.readAt) >= time.Minute {
-		isEarliest := s.settings.StartsAtEarliest(ctx)
+		isEarliest := s.settings.OffsetReset(ctx) == groupconfig.Earliest
 		if ctx.Err() == nil {
 			l.startsAtEarliest = isEarliest
 			l.readAt = time.Now()

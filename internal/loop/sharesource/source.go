@@ -32,8 +32,6 @@ type Source struct {
 	cfg      Config
 	contexts *member.Contexts
 
-	searchDropped func(context.Context) // runs the consumer's finder; nil without Config.FindsDropped
-
 	deliveryLimit atomic.Int64 // the group's delivery limit as last read; 0 if unknown
 	peekedAt      time.Time    // when Peek last looked for a record
 	hasPolled     atomic.Bool  // Poll was called other than to drain, so the member should be joining the group
@@ -66,9 +64,6 @@ func (s *Source) Run(ctx context.Context, _ func(scheduler.Event)) {
 	}
 	if s.cfg.Postponements != nil {
 		background.Go(func() { s.watchPostponements(running) })
-	}
-	if s.cfg.FindsDropped {
-		background.Go(func() { s.searchDropped(running) })
 	}
 	<-ctx.Done()
 	background.Wait()
@@ -174,10 +169,10 @@ func (s *Source) AsRead(recs []*Record) []*kgo.Record {
 // IsPermanent reports whether err is specific to share groups, and no retry can succeed.
 func (*Source) IsPermanent(err error) bool {
 	return member.IsAny(err, shareconsumer.ErrTransactionalAcksUnsupported, shareconsumer.ErrClaimLogConfig, shareconsumer.ErrClaimLogLost,
-		shareconsumer.ErrClosed, shareconsumer.ErrOtherCluster)
+		shareconsumer.ErrGroupNotSetUp, shareconsumer.ErrClosed, shareconsumer.ErrOtherCluster)
 }
 
-// HasClaimLog reports whether the consumer's transactions use a claim log.
+// HasClaimLog reports whether the consumer has a claim log.
 func (s *Source) HasClaimLog() bool { return door.Of(s.consumer).ClaimLog() != "" }
 
 // IDs returns the member's two transactional IDs. They contain its member ID, so that other members can
@@ -200,7 +195,7 @@ func (s *Source) Acknowledge(ctx context.Context, session *txnsession.Session, c
 		for _, r := range call.Rejected {
 			// KIP-1289 cannot acknowledge a record without a lock, so its dead letter is committed alone.
 			switch {
-			case !call.LastDelivery || door.Of(s.consumer).IsHeld(r.Record):
+			case !call.LastDelivery || s.IsHeld(r.Record):
 				acks = append(acks, shareconsumer.Ack{Record: r.Record, Status: s.AckOfRejected()})
 			case s.HasClaimLog():
 				acks = append(acks, shareconsumer.Ack{Record: door.Of(s.consumer).Unlocked(r.Record), Status: s.AckOfRejected()})
@@ -220,13 +215,32 @@ func (s *Source) AckOfRejected() kgo.AckStatus {
 	return kgo.AckReject
 }
 
-// StillLocked returns those of recs that can still be acknowledged.
-func (s *Source) StillLocked(recs []*Record) []*Record {
-	return slices.DeleteFunc(slices.Clone(recs), func(r *Record) bool { return !door.Of(s.consumer).IsHeld(r) })
+// IsHeld reports whether a record can still be acknowledged as it is.
+func (s *Source) IsHeld(r *Record) bool { return door.Of(s.consumer).IsHeld(r) }
+
+// stillLocked returns those of recs that are held.
+func (s *Source) stillLocked(recs []*Record) []*Record {
+	return slices.DeleteFunc(slices.Clone(recs), func(r *Record) bool { return !s.IsHeld(r) })
 }
 
-// MarkAcks acknowledges records outside of a transaction. The next fetch or FlushAcks sends the acknowledgements.
-func (s *Source) MarkAcks(status kgo.AckStatus, recs []*Record) { s.consumer.MarkAcks(status, recs...) }
+// Finishable returns those of recs that Finish can acknowledge.
+func (s *Source) Finishable(recs []*Record) []*Record {
+	if s.HasClaimLog() {
+		return recs
+	}
+	return s.stillLocked(recs)
+}
+
+// Finish accepts or rejects records outside of a transaction. The next fetch or FlushAcks sends the acknowledgements.
+//
+// With a claim log, a record is finished even if its lock is lost. If that was its last delivery, it would otherwise be
+// taken for a dropped one.
+func (s *Source) Finish(status kgo.AckStatus, recs []*Record) {
+	if s.HasClaimLog() {
+		recs = door.Of(s.consumer).OrUnlocked(recs)
+	}
+	s.consumer.MarkAcks(status, recs...)
+}
 
 // FlushAcks sends the marked acknowledgements, and waits for their results.
 func (s *Source) FlushAcks(ctx context.Context) error {

@@ -9,13 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/query"
-	"github.com/ktxn/ktxn/internal/kafka/request"
-	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/loop/sources"
@@ -69,7 +64,7 @@ func (s *Source) matchingTopics(ctx context.Context) ([]string, error) {
 // A Poll that is already waiting checks a new topic only when a record of it arrives. An idle topic would
 // never be searched, and a busy one would get its baseline after its first records were fetched.
 func (s *Source) prepareFinder(ctx context.Context, topics []string) error {
-	if !s.cfg.FindsDropped || len(topics) == 0 {
+	if !s.HasClaimLog() || len(topics) == 0 {
 		return nil
 	}
 	err := door.Of(s.consumer).CheckAhead(ctx, topics)
@@ -168,27 +163,12 @@ func (s *Source) ofFormerMembers(ctx context.Context, ids []string) ([]string, e
 
 // members returns the member IDs of the group.
 func (s *Source) members(ctx context.Context) (map[string]bool, error) {
-	res := s.tc.Lookup().Do(ctx, transport.Call{
-		Target: transport.GroupCoordinator(s.group),
-		New:    func() kmsg.Request { return request.ShareGroupDescribe(s.group) },
-		Code: func(r kmsg.Response) (int16, string) {
-			for _, g := range r.(*kmsg.ShareGroupDescribeResponse).Groups {
-				return g.ErrorCode, ""
-			}
-			return kerr.UnknownServerError.Code, ""
-		},
-	})
-	if errors.Is(res.Err, kerr.TopicAuthorizationFailed) {
-		res.Err = fmt.Errorf("missing DESCRIBE ACL on a topic that another member reads: %w", res.Err)
-	}
-	if res.Err != nil {
-		return nil, fmt.Errorf("describing the members of group %q: %w", s.group, res.Err)
-	}
+	described, err := query.ShareGroupMembers(ctx, s.tc, s.group)
 	members := make(map[string]bool)
-	for _, m := range res.Resp.(*kmsg.ShareGroupDescribeResponse).Groups[0].Members {
+	for _, m := range described {
 		members[m.MemberID] = true
 	}
-	return members, nil
+	return members, err
 }
 
 // watchHealth reports why the member cannot fetch, from the second failed check in a row until one passes.

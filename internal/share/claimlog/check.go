@@ -6,9 +6,12 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/logtopic"
+	"github.com/ktxn/ktxn/internal/kafka/query"
 )
 
 // check returns an ErrConfig if the topic may lose claims.
@@ -26,6 +29,19 @@ func (l *Log) check(ctx context.Context) error {
 		return l.explain("checking", err)
 	}
 	return nil
+}
+
+// CheckWrite returns an ErrConfig if the member may not write to the log. Found at its first commit, that would end it
+// with records in hand, and each restart would increment their delivery count.
+//
+// It reads the authorized operations from Metadata, because a test write would leave a record at each start. Only
+// an explicit denial fails the check, so a broker that omits the operations passes.
+func (l *Log) CheckWrite(ctx context.Context) error {
+	err := query.Require(ctx, l.tc, kmsg.ACLOperationWrite, l.topic)
+	if errors.Is(err, kerr.TopicAuthorizationFailed) {
+		return denied(err)
+	}
+	return err
 }
 
 // checkConfigs returns an error for the first topic config that could lose claims. Configs that

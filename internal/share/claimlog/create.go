@@ -63,6 +63,31 @@ func Create(ctx context.Context, tc *transport.Client, topic string, configs map
 	}
 }
 
+// CreateForNewGroup creates the log's topic if it is missing and the group has no progress. The log of any other
+// group may have been deleted with claims that are still needed, so Open reports that.
+func (l *Log) CreateForNewGroup(ctx context.Context) error {
+	if l.isOpen() {
+		return nil
+	}
+	exists, err := query.TopicExists(ctx, l.tc, l.topic)
+	if err != nil {
+		return l.explain("checking", err)
+	}
+	if exists {
+		return nil
+	}
+	hasProgress, err := query.ShareGroupHasProgress(ctx, l.tc, l.group)
+	if err != nil || hasProgress {
+		return ofGroup(err)
+	}
+	err = Create(ctx, l.tc, l.topic, nil)
+	code, isFromBroker := errors.AsType[*kerr.Error](err)
+	if isFromBroker && !code.Retriable {
+		return fmt.Errorf(`%w: topic %q does not exist, and this member cannot create it; have an administrator run "ktxn claims create": %w`, ErrConfig, l.topic, err)
+	}
+	return err
+}
+
 // initialize checks a topic that the controller has, and writes the first record if it may be new.
 // It fails with UNKNOWN_TOPIC_OR_PARTITION while some broker would tell a member that it is missing.
 func (l *Log) initialize(ctx context.Context, mayBeNew bool) error {
@@ -113,14 +138,15 @@ func BumpGeneration(ctx context.Context, tc *transport.Client, topic, group stri
 	if err != nil {
 		return 0, err
 	}
-	l.mu.Lock()
-	_, isVerified := l.view.done[verifiedName(group)]
-	l.mu.Unlock()
 	next := generation + 1
 	record := Record{Checkpoint: map[string]Done{group: {Generation: next}}}
-	if isVerified {
-		record.Checkpoint[verifiedName(group)] = Done{Generation: next}
+	l.mu.Lock()
+	for _, kind := range []offsetKind{verifiedOffsets, redeliveredOffsets} {
+		if _, isStored := l.view.done[kind.nameFor(group)]; isStored {
+			record.Checkpoint[kind.nameFor(group)] = Done{Generation: next}
+		}
 	}
+	l.mu.Unlock()
 	if err := l.write(ctx, record.Encode()); err != nil {
 		return 0, err
 	}

@@ -28,16 +28,22 @@
 //
 // # Terms
 //
-// An entry is a claim, a checkpoint or a transaction marker in the log. A record of the share group is done
+// An entry is a claim, a note, a checkpoint or a transaction marker in the log. A record of the share group is done
 // once no claim on it can commit. For each partition, the log summarizes the done records as a floor, below
 // which every offset is done, and the committed ranges above it. A view is whole once it has read the entries
 // that existed at its creation, and a checkpoint has covered those that were deleted before.
 //
+// # Dropped records
+//
+// Every offset that a group finishes gets a claim or a note (note.go), unless it has no record. So if the
+// group has passed a record that is not done, Kafka has dropped it at the delivery limit, or an operator has
+// skipped it. A survey lists such offsets (survey.go), and the share consumer's finder reads them.
+//
 // # Trimming
 //
 // A worker writes a checkpoint through a separate kgo client. A few seconds later it deletes the entries
-// that the checkpoint covers, never an open claim. The checkpoint normally raises each partition's floor
-// to the group's start offset; verified.go and hold.go have the exceptions.
+// that the checkpoint covers, never an open claim. The checkpoint raises each partition's floor
+// to the group's start offset, but never over an offset that may be a dropped record: see verified.go.
 //
 // Another worker may not have read the deleted entries yet. It builds a new view from the log's start,
 // and validates nothing until it reaches the end, because only the checkpoint tells it what it has

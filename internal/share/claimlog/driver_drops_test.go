@@ -19,12 +19,6 @@ func (d *driver) dropSteps(steps []step, w *world, who uint8) []step {
 			steps = append(steps, step{drop, who, i})
 		}
 	}
-	if v := w.views[who]; d.holds {
-		if v != nil && d.hold(v, m.held) != v {
-			steps = append(steps, step{holdFloor, who, 0})
-		}
-		return steps
-	}
 	if m.phase != idle {
 		return steps
 	}
@@ -52,26 +46,6 @@ func (d *driver) dropSteps(steps []step, w *world, who uint8) []step {
 		}
 	}
 	return steps
-}
-
-// forgettable returns the records that may count as done without being committed.
-func (d *driver) forgettable(w *world) recordSet {
-	if d.holds {
-		return w.dropped
-	}
-	return 0
-}
-
-// hold returns the view with its floors held below the records.
-func (d *driver) hold(f *frozenView, records recordSet) *frozenView {
-	return remember(f.held, records, func() *frozenView {
-		v, from := f.view.Clone(), make(map[claimlog.Partition]int64)
-		for p, ranges := range (records &^ f.done).claim().Records {
-			from[p] = ranges[0].First
-		}
-		v.HoldWithout(d.broken, "g", from)
-		return d.freeze(v)
-	})
 }
 
 func (d *driver) hasBaseline(w *world) bool {

@@ -20,8 +20,6 @@ type bounds struct {
 	readsLate bool
 	// With drops the group may drop records, and the members look for them.
 	drops bool
-	// With holds the members do not look for dropped records, but hold the floor below their own.
-	holds bool
 	// empty are the offsets that have no record, such as markers.
 	empty recordSet
 }
@@ -81,11 +79,11 @@ func (d *driver) allowed(buffer []step, w *world) []step {
 		case writeClaim:
 			return w.claims == d.claims
 		case beginView, replaceView, read:
-			return d.readsLate && w.members[s.who].phase != validating && !(d.holds && w.members[s.who].held != 0)
+			return d.readsLate && w.members[s.who].phase != validating
 		case makeCheckpoint, verify:
 			return w.checkpoints == d.checkpoints
 		}
-		return s.action > holdFloor && w.faults == d.faults
+		return s.action > verify && w.faults == d.faults
 	})
 }
 
@@ -99,7 +97,7 @@ func (d *driver) takeAndCount(w *world, s step) {
 		w.claims++
 	case s.action == makeCheckpoint, s.action == verify:
 		w.checkpoints++
-	case s.action > holdFloor && d.faults != unlimited:
+	case s.action > verify && d.faults != unlimited:
 		w.faults++
 	}
 }
@@ -117,7 +115,7 @@ func (d *driver) checkSafety(w *world) check {
 		case v == nil:
 		case v.hasLostEntries && d.without != viewHasLostEntries:
 			return viewHasLostEntries
-		case v.done&d.all&^w.committed&^d.forgettable(w) != 0 && d.without != falselyDone:
+		case v.done&d.all&^w.committed != 0 && d.without != falselyDone:
 			return falselyDone
 		case v.verified&d.all&^w.committed != 0 && d.without != falselyVerified:
 			return falselyVerified

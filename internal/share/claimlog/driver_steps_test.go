@@ -88,7 +88,6 @@ const (
 	// These are no faults, but nothing may depend on them.
 	makeCheckpoint
 	verify
-	holdFloor
 	// These are faults.
 	drop
 	expireLock
@@ -108,7 +107,7 @@ var actionNames = [actions]string{
 	sendCommit: "member sends EndTxn(commit)", findDuplicate: "member finds a duplicate", writeClaim: "member claims",
 	freeLock: "locks of forgotten records expire", deliver: "record is delivered", makeCheckpoint: "member makes a checkpoint",
 	chooseBaseline: "member chooses a baseline", findDropped: "member finds a dropped record",
-	verify: "member raises the verified offsets", drop: "group drops a record", holdFloor: "member holds its floor",
+	verify: "member raises the verified offsets", drop: "group drops a record",
 	expireLock: "locks expire", timeOut: "transaction times out", stopWaiting: "member stops waiting",
 	loseResponse: "outcome of the commit is unknown", loseAck: "acknowledgement is lost", crash: "member crashes",
 }
@@ -134,7 +133,7 @@ func (d *driver) possible(steps []step, w *world) []step {
 		for set := free; set != 0 && w.members[who].phase == idle && d.mayFetch(w, who); set &= set - 1 {
 			steps = append(steps, step{deliver, who, uint8(bits.TrailingZeros8(uint8(set)))})
 		}
-		if d.drops || d.holds {
+		if d.drops {
 			steps = d.dropSteps(steps, w, who)
 		}
 		if len(w.log) > int(w.start) && w.hasFreeTrimmer() {
@@ -249,8 +248,6 @@ func (d *driver) take(w *world, s step) {
 		m.locked = 0
 	case makeCheckpoint:
 		d.checkpoint(w, s)
-	case holdFloor:
-		w.views[s.who] = d.hold(w.views[s.who], m.held)
 	case drop, findDropped, chooseBaseline, verify:
 		d.takeDropStep(w, s)
 	case writeCheckpoint:

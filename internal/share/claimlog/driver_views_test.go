@@ -67,7 +67,6 @@ type frozenView struct {
 	hasBaseline    bool
 	verified       recordSet
 	after          map[entryID]*frozenView
-	held           map[recordSet]*frozenView
 	skipped        map[int]*frozenView
 	validations    map[ownClaim]claimlog.Validation
 	folded         map[startOffsets]foldedView
@@ -92,7 +91,6 @@ func (d *driver) freeze(v *claimlog.View) *frozenView {
 	return remember(d.views, v.Fingerprint(), func() *frozenView {
 		f := &frozenView{
 			view: v, next: int(v.Next()), hasLostEntries: v.HasLostEntries(),
-			held:  make(map[recordSet]*frozenView),
 			after: make(map[entryID]*frozenView), skipped: make(map[int]*frozenView),
 			validations: make(map[ownClaim]claimlog.Validation), folded: make(map[startOffsets]foldedView),
 		}

@@ -16,7 +16,6 @@ const (
 	ReadToEnd            // a new view is read to the end of the log first
 	KeepOpen             // open claims are not deleted
 	WriteCheckpoint      // a checkpoint holds everything that is done
-	HoldIfWhole          // a floor is ignored only by a view that has missed nothing
 )
 
 // ValidateWithout is Validate with rule r disabled. It does not modify v.
@@ -47,12 +46,19 @@ func (v *View) CheckpointWithout(r Rule) (done map[string]Done, deleteBelow int6
 	return c.Checkpoint()
 }
 
-// HoldWithout is Hold with rule r disabled.
-func (v *View) HoldWithout(r Rule, group string, from map[Partition]int64) {
-	if r == HoldIfWhole {
-		v.hold = hold{group, from}
-	}
-	v.Hold(group, from)
+// RedeliveredRecord returns the record that Log.NoteRedelivered writes.
+func RedeliveredRecord(group string, below map[Partition]int64) Record {
+	return redeliveredOffsets.record(group, 0, below)
+}
+
+// Redelivered returns the group's redelivered offset.
+func (v *View) Redelivered(group string, p Partition) (int64, bool) {
+	return v.offsetOf(redeliveredOffsets, group, p)
+}
+
+// NoteRecord returns the record that Log.Note writes.
+func NoteRecord(group string, offsets map[Partition]Ranges) Record {
+	return Record{Checkpoint: noteOf(group, 0, offsets)}
 }
 
 // Clone returns a view that knows the same, and can read on without changing v.

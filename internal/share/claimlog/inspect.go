@@ -6,6 +6,7 @@ import (
 	"errors"
 	"maps"
 	"slices"
+	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -53,7 +54,7 @@ func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*S
 		}
 		status.Open = append(status.Open, claim)
 	}
-	status.Groups = slices.DeleteFunc(slices.Sorted(maps.Keys(l.view.done)), isVerifiedName)
+	status.Groups = l.view.groups()
 	if slices.Contains(status.Groups, group) {
 		status.Group, err = l.inspectGroup(ctx, seen)
 		if err != nil {
@@ -61,6 +62,18 @@ func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*S
 		}
 	}
 	return status, nil
+}
+
+// groups returns the sorted names of the groups that have a claim, a checkpoint or a baseline.
+func (v *View) groups() []string {
+	var groups []string
+	for name := range v.done {
+		if !strings.HasPrefix(name, string(redeliveredOffsets)) {
+			groups = append(groups, strings.TrimPrefix(name, string(verifiedOffsets)))
+		}
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
 }
 
 // isDefect reports whether err describes the log rather than this user's access to it.
@@ -90,7 +103,7 @@ func (c *contents) add(v *View, r *kgo.Record, rec Record) {
 	c.records++
 	c.bytes += int64(len(r.Value))
 	entry := Entry{Offset: r.Offset, Time: r.Timestamp}
-	if _, ok := rec.Checkpoint[c.group]; ok {
+	if _, listsGroup := rec.Checkpoint[c.group]; listsGroup && rec.isCheckpoint() {
 		c.checkpoint = &entry
 	}
 	claims := v.open[r.ProducerID]
@@ -124,17 +137,16 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, e
 	for _, t := range res.Resp.(*kmsg.MetadataResponse).Topics {
 		names[t.TopicID] = transport.Text(t.Topic)
 	}
-	starts, err := l.starts(ctx)
+	starts, err := l.starts(ctx, nil)
 	if err != nil {
 		return nil, err
 	}
 	g := &GroupStatus{Generation: l.view.Generation(l.group), Checkpoint: seen.checkpoint}
-	partitions := maps.Clone(l.view.done[l.group].Partitions)
+	partitions := make(map[Partition]DoneOffsets)
 	for p := range starts {
-		if _, ok := partitions[p]; !ok {
-			partitions[p] = DoneOffsets{}
-		}
+		partitions[p] = DoneOffsets{}
 	}
+	maps.Copy(partitions, l.view.done[l.group].Partitions)
 	reached := l.view.reached(l.group)
 	var topics []string
 	for p, done := range partitions {
@@ -148,9 +160,9 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, e
 		if verified, ok := l.view.Verified(l.group, p); ok {
 			row.Verified = verified
 		}
-		if at, ok := starts[p]; ok && at.StartOffset >= 0 {
-			row.Start = at.StartOffset
-			row.Lag = at.Lag
+		if at, ok := starts[p]; ok && at.start >= 0 {
+			row.Start = at.start
+			row.Lag = at.lag
 		}
 		if row.Topic != "" && !slices.Contains(topics, row.Topic) {
 			topics = append(topics, row.Topic)
@@ -164,7 +176,7 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, e
 		return g, nil
 	}
 	slices.Sort(topics)
-	err = l.compareProgress(ctx, topics)
+	_, err = l.compareProgress(ctx, topics)
 	switch {
 	case errors.Is(err, errReset):
 		g.Rewound = err
@@ -172,6 +184,25 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, e
 		g.NoStart = err
 	case err != nil:
 		return nil, err
+	default:
+		return g, l.addGaps(ctx, g, topics)
 	}
 	return g, nil
+}
+
+// addGaps sets the Gaps of g's partitions. As in a survey, it reads the log after the group's positions.
+func (l *Log) addGaps(ctx context.Context, g *GroupStatus, topics []string) error {
+	ps, err := l.positions(ctx, topics, tooSmall, nil)
+	if err == nil {
+		err = l.ReadToEnd(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	for i, row := range g.Partitions {
+		p := Partition{row.TopicID, row.Partition}
+		at, _ := ps.progress(p)
+		g.Partitions[i].Gaps = l.view.unclaimedGaps(l.group, p, max(at.Start, ps.idleAt(p)))
+	}
+	return nil
 }

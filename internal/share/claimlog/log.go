@@ -37,8 +37,7 @@ type Log struct {
 	topic string
 	group string
 
-	keepsGaps bool                             // this member's checkpoints raise no floor over a gap; see KeepGaps
-	observe   func(*View, *kgo.Record, Record) // called with each entry that was applied; see Inspect
+	observe func(*View, *kgo.Record, Record) // called with each entry that was applied; see Inspect
 
 	reading chan struct{} // a semaphore that is held while reading the topic; see lockReading
 
@@ -68,12 +67,14 @@ type Log struct {
 	disruptions uint64
 
 	topics map[string]bool // the group's input topics that have passed CheckProgress
-	writer *kgo.Client     // produces checkpoints; nil before the first
+	writer *kgo.Client     // produces outside transactions; nil before the first write
+
+	// firstListed has each topic's partitions at this member's first survey of it.
+	firstListed map[string]map[Partition]bool
 
 	// generation is the group's highest generation in earlier views. Claims carry it while a new view has
 	// yet to read that far.
-	generation      int64
-	warnedUnclaimed bool // learnProgress has warned of records that were finished without a claim
+	generation int64
 }
 
 // New returns the log in a topic for a group. It does no I/O.
@@ -85,6 +86,8 @@ func New(tc *transport.Client, topic, group string) *Log {
 		reading: make(chan struct{}, 1),
 		spread:  1 + rand.Float64(),
 		topics:  make(map[string]bool),
+
+		firstListed: make(map[string]map[Partition]bool),
 	}
 	l.observe = func(*View, *kgo.Record, Record) {}
 	l.closing, l.close = context.WithCancel(context.Background())
@@ -285,19 +288,19 @@ func (l *Log) begin(ctx context.Context) error {
 	return nil
 }
 
-// Validate blocks until it is known whether the transaction that wrote claim may commit.
-// producerID and offset identify the claim's record.
-func (l *Log) Validate(ctx context.Context, claim *Claim, producerID, offset int64) (res Validation, err error) {
+// Validate blocks until it is known whether the transaction that wrote rec, which came from Claim, may commit.
+// producerID and offset identify the record.
+func (l *Log) Validate(ctx context.Context, rec Record, producerID, offset int64) (res Validation, err error) {
 	if offset < 0 { // as with DUPLICATE_SEQUENCE_NUMBER: no claim would count as an earlier one
 		return res, fmt.Errorf("the broker did not report the claim's offset in topic %q; call Abort and retry", l.topic)
 	}
 	if _, err := l.leader(ctx); err != nil {
 		return res, err // the claim may have been written to a new topic of the same name
 	}
-	l.applyOwn(claim, ownClaim{producerID, offset})
+	l.applyOwn(rec, ownClaim{producerID, offset})
 	wait := transport.NewWaitLog(l.tc.Logger(), "another transaction to end")
 	err = l.readUntil(ctx, func() bool {
-		res = l.view.Validate(claim, producerID, offset)
+		res = l.view.Validate(rec.Claim, producerID, offset)
 		isRejected := len(res.Done) > 0 || res.Outdated
 		mustWait := res.Waiting && !isRejected
 		if mustWait {
@@ -324,9 +327,18 @@ func (l *Log) Known(p Partition, records Ranges) (done, claimed Ranges) {
 	return l.view.Done(l.group, p, records), l.view.Claimed(l.group, p, records)
 }
 
-// Claim returns a claim of the group on records.
-func (l *Log) Claim(records map[Partition]Ranges) *Claim {
+// Claim returns a record with a claim of the group on records, and a note of the offsets in empty, which have no record.
+func (l *Log) Claim(records, empty map[Partition]Ranges) Record {
+	generation := l.currentGeneration()
+	return Record{
+		Claim:      &Claim{Group: l.group, Generation: generation, Records: records},
+		Checkpoint: noteOf(l.group, generation, empty),
+	}
+}
+
+// currentGeneration returns the generation that the member's records carry. mu is not held.
+func (l *Log) currentGeneration() int64 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return &Claim{Group: l.group, Generation: max(l.generation, l.view.Generation(l.group)), Records: records}
+	return max(l.generation, l.view.Generation(l.group))
 }

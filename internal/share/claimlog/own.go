@@ -16,7 +16,7 @@ func (l *Log) Committed(producerID, offset int64) {
 // A transaction writes only after the markers of its producer's previous one, so a single entry
 // between two claims of a producer must be that marker. That does not hold after a disruption:
 // if Kafka has lost the marker, the entry may be another member's claim.
-func (l *Log) applyOwn(claim *Claim, at ownClaim) {
+func (l *Log) applyOwn(rec Record, at ownClaim) {
 	select {
 	case l.reading <- struct{}{}:
 		defer l.unlockReading()
@@ -33,7 +33,6 @@ func (l *Log) applyOwn(claim *Claim, at ownClaim) {
 	if wasDisrupted || !followsOwnCommit || !isMarkerNext {
 		return
 	}
-	rec := Record{Claim: claim}
 	l.view.Marker(at.offset-1, at.producerID, true)
 	l.view.Record(at.offset, at.producerID, rec)
 	l.growth.add(rec, len(rec.Encode()))

@@ -82,7 +82,6 @@ var (
 	oneDrop = bounds{members: 2, records: 2, empty: 0b01, claims: 2, faults: 2, drops: true, readsLate: true}
 	// The checkpoints include the records that raise the verified offsets.
 	dropAndTrimmers = bounds{members: 1, records: 2, empty: 0b01, claims: 2, checkpoints: 2, faults: 2, drops: true, readsLate: true}
-	heldFloor       = bounds{members: 2, records: 1, claims: 2, checkpoints: 1, faults: 2, holds: true, readsLate: true}
 )
 
 // Every state within the bounds is safe, and from each of them the record gets finished.
@@ -94,17 +93,8 @@ func TestOneRecordIsCommittedOnceInEveryOrder(t *testing.T) {
 		}
 	}
 	for a, n := range taken {
-		require.True(t, n > 0 || action(a) == holdFloor, "this never happens: %s", actionNames[a])
+		require.Positive(t, n, "this never happens: %s", actionNames[a])
 	}
-}
-
-// Without looking for dropped records, members may lose one, so only safety is checked.
-func TestHeldFloorCommitsNoRecordTwice(t *testing.T) {
-	d := newDriver(heldFloor, mutation{})
-	r := d.search(false)
-	require.Empty(t, r.failed, "%v", r.trace)
-	require.Positive(t, d.taken[holdFloor])
-	t.Logf("%d states", r.states)
 }
 
 // With 2,2,1,2 or 2,2,2,1 there are 800,000 states, all held in memory.
@@ -201,7 +191,6 @@ func TestEachRuleIsNeeded(t *testing.T) {
 		{"EndTxn arrives twice and bumps no epoch", mutation{mistake: keepsEpoch}, noTrimmer, []check{committedTwice}},
 		{"abort markers are ignored", mutation{mistake: ignoresAbortMarkers}, noTrimmer, []check{noProgress}},
 		{"duplicates are not acknowledged", mutation{mistake: neverSkips}, noTrimmer, []check{noProgress}},
-		{"a new view ignores a floor", mutation{broken: claimlog.HoldIfWhole}, heldFloor, []check{committedTwice}},
 		{"a checkpoint forgets a gap", mutation{mistake: foldsGaps}, dropAndTrimmers, []check{falselyDone, noProgress}},
 		{"an open claim counts as verified", mutation{mistake: verifiesOpenClaims}, dropAndTrimmers, []check{falselyVerified, noProgress}},
 		{"a gap is verified without reading it", mutation{mistake: verifiesUnread}, dropAndTrimmers, []check{falselyVerified, noProgress}},

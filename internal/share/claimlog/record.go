@@ -47,6 +47,9 @@ type Record struct {
 	Covers int64
 }
 
+// isCheckpoint reports whether r lets entries be deleted. Notes and the records of verified.go only use the same encoding.
+func (r Record) isCheckpoint() bool { return r.Covers > 0 }
+
 // format is the first byte of a record. Every release reads the formats of all earlier ones.
 const format = 1
 

@@ -125,6 +125,32 @@ func TestFormatOfRecordsStays(t *testing.T) {
 }
 
 // A claim log has these bytes when group g has verified a partition up to offset 10.
+func TestFormatOfRedeliveredOffsetsStays(t *testing.T) {
+	stored := fromHex(t, "01 02 00 01"+ // format, flags, covers, groups
+		"1a 00 766572696669656431 00 00 726564656c69766572656431 00 67 00 01"+ // the name, generation, partitions
+		topic7+"03 0a 00 00") // partition, floor, finished, ranges
+	r, err := claimlog.Decode(stored)
+	require.NoError(t, err)
+	v := claimlog.NewView(0, 0)
+	v.Record(0, -1, r)
+	offset, _ := v.Redelivered("g", part)
+	require.Equal(t, int64(10), offset)
+	require.Equal(t, stored, claimlog.RedeliveredRecord("g", map[claimlog.Partition]int64{part: 10}).Encode())
+}
+
+func TestFormatOfNotesStays(t *testing.T) {
+	stored := fromHex(t, "01 02 00 01"+ // format, flags, covers, groups
+		"01 67 00 01"+ // "g", generation, partitions
+		topic7+"03 00 00 01 05 02") // partition, floor, finished, ranges
+	r, err := claimlog.Decode(stored)
+	require.NoError(t, err)
+	v := claimlog.NewView(0, 0)
+	v.Record(0, -1, r)
+	noted := claimlog.Ranges{{First: 5, Last: 7}}
+	require.Equal(t, noted, v.Done("g", part, claimlog.Ranges{{First: 0, Last: 9}}))
+	require.Equal(t, stored, claimlog.NoteRecord("g", map[claimlog.Partition]claimlog.Ranges{part: noted}).Encode())
+}
+
 func TestFormatOfVerifiedOffsetsStays(t *testing.T) {
 	released := fromHex(t, "01 02 00 01"+ // format, flags, covers, groups
 		"0c 00 766572696669656431 00 67 00 01"+ // "\x00verified1\x00g", generation, partitions

@@ -9,35 +9,50 @@ import (
 )
 
 // MarkSkipped raises a group's verified offsets to its start offsets, in the given partitions of an
-// input or in all of them.
+// input or in all of them. No member then looks for the records that the group has passed.
 func MarkSkipped(ctx context.Context, tc *transport.Client, topic, group, input string, partitions []int32) error {
-	l := New(tc, topic, group)
+	return raiseToStart(ctx, New(tc, topic, group), verifiedOffsets, input, partitions)
+}
+
+// MarkDropped is MarkSkipped for the redelivered offsets. The records that the group has passed are then no longer
+// doubtful, and count as dropped.
+func MarkDropped(ctx context.Context, tc *transport.Client, topic, group, input string, partitions []int32) error {
+	return raiseToStart(ctx, New(tc, topic, group), redeliveredOffsets, input, partitions)
+}
+
+// raiseToStart opens l, raises one kind of the group's offsets to its start offsets, and closes l.
+func raiseToStart(ctx context.Context, l *Log, kind offsetKind, input string, partitions []int32) error {
 	defer func() { _ = l.Close(ctx, false) }()
 	generation, err := l.openInitialized(ctx)
 	if err != nil {
 		return err
 	}
-	positions, err := l.positions(ctx, []string{input}, new(Survey), nil)
+	names, err := l.partitionsOf(ctx, []string{input})
 	if err != nil {
 		return err
 	}
-	starts := make(map[Partition]int64)
+	if len(names) == 0 {
+		return fmt.Errorf("topic %q does not exist, or may not be described", input)
+	}
+	starts, err := l.starts(ctx, nil)
+	if err != nil {
+		return err
+	}
+	raised := make(map[Partition]int64)
 	missing := slices.Clone(partitions) // those for which no start offset is known
-	for p, at := range positions {
+	for p := range names {
+		at, isListed := starts[p]
 		switch {
 		case len(partitions) > 0 && !slices.Contains(partitions, p.Index):
-		case at.Start >= 0:
-			starts[p] = at.Start
+		case isListed && at.start >= 0:
+			raised[p] = at.start
 			missing = slices.DeleteFunc(missing, func(i int32) bool { return i == p.Index })
 		default:
 			missing = append(missing, p.Index)
 		}
 	}
-	switch {
-	case len(positions) == 0:
-		return fmt.Errorf("topic %q does not exist, or may not be described", input)
-	case len(missing) > 0:
+	if len(missing) > 0 {
 		return fmt.Errorf("%w for partition %d of topic %q; reset the group's offsets first, or retry when the partition has a leader", errNoStart, slices.Min(missing), input)
 	}
-	return l.storeVerified(ctx, generation, starts)
+	return l.write(ctx, kind.record(l.group, generation, raised).Encode())
 }

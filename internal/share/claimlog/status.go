@@ -60,4 +60,7 @@ type PartitionStatus struct {
 	Verified            int64
 	// Start and Lag are what the brokers report.
 	Start, Lag int64
+	// Gaps are the offsets that the group has passed, and that are neither verified, done nor claimed. They need not
+	// have a record.
+	Gaps Ranges
 }

@@ -56,7 +56,8 @@ func (l *Log) find(ctx context.Context) (*transport.Topic, error) {
 
 // missing returns the ErrConfig for a topic that does not exist.
 func (l *Log) missing(cause error) error {
-	return fmt.Errorf("%w: topic %q %w: create it with CreateClaimLog: %w", ErrConfig, l.topic, errMissing, cause)
+	return fmt.Errorf(`%w: topic %q %w; members create it only for a group without progress, so check its name, `+
+		`and then run "ktxn claims create" or call CreateClaimLog: %w`, ErrConfig, l.topic, errMissing, cause)
 }
 
 // existing returns the topic, which must exist.
@@ -150,11 +151,11 @@ func (l *Log) explain(doing string, err error) error {
 	case "trimming":
 		op = kmsg.ACLOperationDelete
 	}
-	return Denied(transport.DeniedTopic(err, op, l.topic))
+	return denied(transport.DeniedTopic(err, op, l.topic))
 }
 
-// Denied wraps an error that names a missing ACL on a claim log.
-func Denied(err error) error {
+// denied wraps an error that names a missing ACL on a claim log.
+func denied(err error) error {
 	return fmt.Errorf("%w: members need READ and WRITE on it, and DELETE to trim it: %w", ErrConfig, err)
 }
 
@@ -162,6 +163,14 @@ func Denied(err error) error {
 type groupError struct{ error }
 
 func (e groupError) Unwrap() []error { return []error{ErrConfig, e.error} }
+
+// ofGroup makes a missing ACL on the group an ErrConfig.
+func ofGroup(err error) error {
+	if errors.Is(err, kerr.GroupAuthorizationFailed) {
+		return groupError{err}
+	}
+	return err
+}
 
 // ExplainWrite wraps the error from writing a claim.
 func (l *Log) ExplainWrite(err error) error {

@@ -1,52 +1,56 @@
 package claimlog
 
-import "strings"
-
 // A group drops a record at its delivery limit, and then moves past it. The record is found by its
-// missing claim, unless a checkpoint has raised the floor over it. So a group can have a
-// verified offset in each partition: between its baseline and there, every offset is committed or
-// has no record. Members that look for dropped records keep the floor at or below it.
-
-// verifiedName is the name under which checkpoints list a group's verified offsets, as floors. Every
-// release copies such an entry like another group's, so all of them can share a log. The digit is
-// the version of this convention.
+// missing claim, unless a checkpoint has raised the floor over it. So a group has a
+// verified offset in each partition: between its baseline and there, every offset is done or
+// has no record. Members keep the floor at or below it.
 //
-// A new record version was rejected: it would stop every older reader of the topic, including other
-// groups, and rule out a rollback. The price is that a member without DeadLetterDropped still raises the
-// floor over gaps. That shows as a floor above the verified offset, and is reported.
-func verifiedName(group string) string { return "\x00verified1\x00" + group }
+// Kafka does not show whether the group has dropped a record or an operator has skipped it. But a dropped record was
+// delivered at least twice. So a group also has a redelivered offset in each partition: no member has received a
+// second delivery at or above it.
 
-// isVerifiedName reports whether a name in a checkpoint came from verifiedName, and so is not a group's.
-func isVerifiedName(name string) bool { return strings.HasPrefix(name, verifiedName("")) }
+// offsetKind is a kind of offset that the log stores for each of a group's partitions. Checkpoints list those offsets as
+// the floors of a pseudo-group, whose name is the kind followed by the group's. The digits are versions.
+//
+// Every release copies a pseudo-group like any other, so all of them can share a log. A new record version was
+// rejected: it would stop every older reader of the topic, including other groups, and rule out a rollback.
+type offsetKind string
 
-// VerifiedRecord returns a record that raises a group's verified offsets. The first for a partition
-// in a generation is its baseline.
-func VerifiedRecord(group string, generation int64, offsets map[Partition]int64) Record {
+const (
+	verifiedOffsets    offsetKind = "\x00verified1\x00"
+	redeliveredOffsets offsetKind = verifiedOffsets + "\x00redelivered1\x00"
+)
+
+func (k offsetKind) nameFor(group string) string { return string(k) + group }
+
+// record returns a record that raises a group's offsets of this kind.
+func (k offsetKind) record(group string, generation int64, offsets map[Partition]int64) Record {
 	done := Done{Generation: generation, Partitions: make(map[Partition]DoneOffsets, len(offsets))}
 	for p, offset := range offsets {
 		done.Partitions[p] = DoneOffsets{Floor: offset}
 	}
-	return Record{Checkpoint: map[string]Done{verifiedName(group): done}}
+	return Record{Checkpoint: map[string]Done{k.nameFor(group): done}}
 }
 
-// onlyVerifies reports whether r came from VerifiedRecord, and so does nothing to trim the log.
-func (r Record) onlyVerifies() bool {
-	for name := range r.Checkpoint {
-		if !isVerifiedName(name) {
-			return false
-		}
-	}
-	return len(r.Checkpoint) > 0 && r.Covers == 0
-}
-
-// Verified returns the group's verified offset in a partition, or false if it has no baseline.
-func (v *View) Verified(group string, p Partition) (int64, bool) {
-	done := v.done[verifiedName(group)]
+// offsetOf returns one of a group's offsets in its current generation, or false if none is stored.
+func (v *View) offsetOf(kind offsetKind, group string, p Partition) (int64, bool) {
+	done := v.done[kind.nameFor(group)]
 	offsets, ok := done.Partitions[p]
 	if !ok || done.Generation != v.Generation(group) {
 		return 0, false
 	}
 	return offsets.Floor, true
+}
+
+// VerifiedRecord returns a record that raises a group's verified offsets. The first for a partition
+// in a generation is its baseline.
+func VerifiedRecord(group string, generation int64, offsets map[Partition]int64) Record {
+	return verifiedOffsets.record(group, generation, offsets)
+}
+
+// Verified returns the group's verified offset in a partition, or false if it has no baseline.
+func (v *View) Verified(group string, p Partition) (int64, bool) {
+	return v.offsetOf(verifiedOffsets, group, p)
 }
 
 // Gaps returns the offsets from the verified one up to end, exclusive, that are not done.

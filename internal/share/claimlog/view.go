@@ -13,9 +13,8 @@ type View struct {
 	// uncovered equals start until the view has read a checkpoint that covers the entries that were deleted
 	// below start. It is 0 from then on.
 	uncovered int64
-	done      map[string]Done       // the done records, by group; also the verified offsets, by verifiedName
+	done      map[string]Done       // the done records, by group; also the pseudo-groups of verified.go
 	open      map[int64][]openClaim // the open claims in log order, by the producer ID of their transaction
-	hold      hold
 }
 
 // openClaim is a claim whose transaction has no marker yet.
@@ -93,7 +92,7 @@ func (v *View) learn(group string, more Done) {
 		for _, r := range offsets.Above {
 			now.Above.Add(r)
 		}
-		now.Floor = max(now.Floor, v.hold.limit(group, p, offsets.Floor))
+		now.Floor = max(now.Floor, offsets.Floor)
 		now.Finished = max(now.Finished, offsets.Finished)
 		now.Above.dropBelow(now.Floor)
 		have.Partitions[p] = now

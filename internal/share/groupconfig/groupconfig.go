@@ -1,4 +1,4 @@
-// Package groupconfig reads the settings of a share group, and knows Kafka's defaults for them.
+// Package groupconfig reads and changes the settings of a share group, and knows Kafka's defaults for them.
 package groupconfig
 
 import (
@@ -29,13 +29,18 @@ func (r Reader) Describe(ctx context.Context, keys ...string) (query.Settings, e
 	return query.DescribeConfigs(ctx, r.tc, transport.AnyNode(), Resource, r.group, keys...)
 }
 
-// StartsAtEarliest reports whether the group's share.auto.offset.reset is earliest. It returns false if
-// the setting cannot be read, for example without the DESCRIBE_CONFIGS ACL.
+// Two values of share.auto.offset.reset.
+const (
+	Earliest = "earliest"
+	Latest   = "latest"
+)
+
+// OffsetReset returns the group's share.auto.offset.reset. It returns "" if the setting cannot be read, for example
+// without the DESCRIBE_CONFIGS ACL.
 //
 // Callers need it for a partition that the group has not read yet. With earliest, the group will deliver the records
 // that are already there, so they count as backlog, and the claim log's baseline is the start of the partition.
-func (r Reader) StartsAtEarliest(ctx context.Context) bool {
-	settings, _ := r.Describe(ctx, offsetReset.Name)
-	value := settings[offsetReset.Name].Value
-	return value != nil && *value == "earliest"
+func (r Reader) OffsetReset(ctx context.Context) string {
+	settings, _ := r.Describe(ctx, offsetReset.name)
+	return transport.Text(settings[offsetReset.name].Value)
 }

@@ -106,7 +106,7 @@ func (p *process) run(ctx context.Context) error {
 		p.seen.add(runEnded)
 	}
 	isStuck := errors.Is(err, txnloop.ErrStuck) && time.Since(p.hangsUntil) <= stopAllowance
-	// A stop may leave no time for the dead letters of a last delivery. DeadLetterDropped writes them later.
+	// A stop may leave no time for the dead letters of a last delivery. The finder writes them later.
 	e, _ := errors.AsType[*txnloop.Error](err)
 	isDropped := e != nil && e.Op == "last delivery" && p.lowDeliveryLimit && ctx.Err() != nil
 	switch {

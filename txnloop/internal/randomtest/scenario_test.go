@@ -180,10 +180,7 @@ func (s *scenario) drawOptions() {
 	if s.hasDeadLetters = !s.oneIn(5); s.hasDeadLetters {
 		option(s, txnloop.DeadLetters, letterTopic)
 	}
-	if s.hasDeadLetters && (s.kind.claims || !s.kind.share) && setting(s, "DeadLetterDropped", false, true) {
-		s.opts = append(s.opts, use(s.seen, txnloop.DeadLetterDropped)())
-		s.lowDeliveryLimit = s.kind.share && setting(s, "low delivery limit", false, true)
-	}
+	s.lowDeliveryLimit = s.kind.claims && setting(s, "low delivery limit", false, true)
 	s.defaultTopic = setting(s, "default topic", "", outputTopic)
 	s.opts = append(s.opts, use(s.seen, txnloop.ProducerOpts)(
 		kgo.DefaultProduceTopic(s.defaultTopic),

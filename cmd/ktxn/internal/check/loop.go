@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/shell"
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/share/claimlog"
 )
@@ -130,26 +131,37 @@ func (c *checker) checkDeadLetters(ctx context.Context) {
 }
 
 // checkShareSettings checks the share group's offset reset and isolation level.
-// It follows the loop's rule: a default that skips records or delivers aborted ones
-// must be replaced, if only by the same value.
+// It follows the members' rule: they replace a default that nobody has chosen, but not the start
+// of a group that has progress.
 func (c *checker) checkShareSettings(ctx context.Context) {
 	settings, err := c.settings(ctx, kmsg.ConfigResourceTypeGroupConfig, c.Group)
-	for _, s := range []struct{ name, standard, effect, usual string }{
-		{"share.auto.offset.reset", "latest", "skips the records that the topics have now", "earliest"},
-		{"share.isolation.level", "read_uncommitted", "delivers aborted records", "read_committed"},
+	const start = "share.auto.offset.reset"
+	for _, s := range []struct{ name, standard, safe string }{
+		{start, "latest", "earliest"},
+		{"share.isolation.level", "read_uncommitted", "read_committed"},
 	} {
+		set := c.tools.Command("kafka-configs.sh", "--alter", "--group", c.Group, "--add-config", s.name+"="+s.safe)
 		switch value := settingOf(settings, s.name); {
 		case errors.Is(err, kerr.GroupAuthorizationFailed):
-			c.add(s.name, Unverified, "missing DESCRIBE_CONFIGS ACL on the group; the loop cannot verify it either", c.grant(kmsg.ACLOperationDescribeConfigs, groupResource(c.Group)))
+			c.add(s.name, Warning, "missing DESCRIBE_CONFIGS ACL on the group, so members fail unless they have AssumeGroupIsSetUp", c.grant(kmsg.ACLOperationDescribeConfigs, groupResource(c.Group)))
 		case err != nil:
 			c.add(s.name, Unverified, err.Error(), "")
 		case value != "" && (value != s.standard || settings[s.name].Source == kmsg.ConfigSourceGroupConfig):
 			c.add(s.name, OK, value, "")
+		case s.name == start && c.hasProgress(ctx):
+			c.add(s.name, Missing, "it was never chosen, and the group has progress; earliest delivers the history of the partitions that it has not read", set)
 		default:
-			c.add(s.name, Missing, fmt.Sprintf("it was never chosen, and the default, %s, %s", s.standard, s.effect),
-				c.tools.Command("kafka-configs.sh", "--alter", "--group", c.Group, "--add-config", s.name+"="+s.usual))
+			c.add(s.name, Unverified, fmt.Sprintf("the first member sets it to %s if it has the ALTER_CONFIGS ACL on the group", s.safe), set)
 		}
 	}
+}
+
+// hasProgress reports whether the share group is known to have progress. Other checks report why it cannot be read.
+func (c *checker) hasProgress(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	hasProgress, _ := query.ShareGroupHasProgress(ctx, c.tc, c.Group)
+	return hasProgress
 }
 
 func (c *checker) checkClaimLog(ctx context.Context) {
@@ -157,12 +169,16 @@ func (c *checker) checkClaimLog(ctx context.Context) {
 	t := c.describeTopic(ctx, c.ClaimLog)
 	log := topicResource(c.ClaimLog)
 	exists := !errors.Is(t.err, kerr.UnknownTopicOrPartition)
+	create := shell.Join("ktxn", "claims", "create", "--claim-log", c.ClaimLog)
 	switch {
 	case c.hasShareAcks && t.err != nil:
 		c.add(name, OK, "not needed with transactional acknowledgements", "")
 		return
+	case !exists && c.hasProgress(ctx):
+		c.add(name, Missing, "it does not exist, and members create none for a group that has progress", create)
+		return
 	case !exists:
-		c.add(name, Missing, "it does not exist", shell.Join("ktxn", "claims", "create", "--claim-log", c.ClaimLog))
+		c.add(name, Unverified, "the first member creates it if it has the CREATE ACL on the topic", create)
 		return
 	}
 	c.acl(kmsg.ACLOperationRead, log, t.permits(kmsg.ACLOperationRead), "")

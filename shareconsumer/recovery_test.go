@@ -1,0 +1,285 @@
+package shareconsumer_test
+
+import (
+	"context"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
+)
+
+const saysRecovering = "passed records that were never finished"
+
+func TestDroppedRecordsComeBackOnce(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		dropped := s.drop(20)
+		c := s.member()
+		got := s.pollFor(time.Minute, c, func(r *shareconsumer.Record) {
+			require.Equal(t, int32(6), r.DeliveryCount())
+			require.NoError(t, c.Renew(t.Context(), r))
+			accept(r)
+		})
+		require.ElementsMatch(t, dropped, got)
+		require.NoError(t, c.Close(t.Context()))
+		require.Empty(t, s.acceptAll(s.member()))
+		require.Equal(t, 1, s.said.Count(saysRecovering))
+		require.Zero(t, s.said.Count(saysLastDelivery))
+	})
+}
+
+func TestRecoveredRecordReturnsUntilItIsFinished(t *testing.T) {
+	for name, fail := range map[string]func(*shop, *shareconsumer.Consumer, *shareconsumer.Record){
+		"released": func(_ *shop, _ *shareconsumer.Consumer, r *shareconsumer.Record) { r.Ack(kgo.AckRelease) },
+		"rewound": func(_ *shop, _ *shareconsumer.Consumer, r *shareconsumer.Record) {
+			shareconsumer.Batch{Records: []*shareconsumer.Record{r}}.Rewind()
+		},
+		"forgotten": func(*shop, *shareconsumer.Consumer, *shareconsumer.Record) {},
+		"aborted": func(s *shop, c *shareconsumer.Consumer, r *shareconsumer.Record) {
+			session := s.Initialized("failing")
+			s.Begin(session)
+			require.NoError(s.T, c.AcknowledgeTransactionally(s.T.Context(), session, shareconsumer.Accept(r)...))
+			require.NoError(s.T, session.Abort(s.T.Context()))
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inShop(t, func(t *testing.T, s *shop) {
+				s.drop(1)
+				c := s.plain(s.Client, shareconsumer.ClaimLog(shopLog))
+				fail(s, c, s.next(c))
+				r := s.next(c)
+				session := s.Initialized("worker")
+				s.Begin(session)
+				ack := txnsession.ShareAck{TopicID: r.TopicID, First: r.Offset, Last: r.Offset, Status: kgo.AckAccept}
+				require.NoError(t, session.AddShareAcks(t.Context(), c.GroupMetadata(), []txnsession.ShareAck{ack}))
+				require.NoError(t, session.Commit(t.Context()))
+				require.Empty(t, s.acceptAll(c))
+			})
+		})
+	}
+}
+
+func TestAutoRenewKeepsARecoveredRecordWithItsWorker(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.drop(1)
+		c := s.member(shareconsumer.AutoRenew())
+		r := s.next(c)
+		require.Empty(t, s.pollFor(90*time.Second, c, accept))
+		accept(r)
+		require.Empty(t, s.acceptAll(c))
+	})
+}
+
+// One of the records may be what kills the process, and would take its whole batch with it.
+func TestRecoveredRecordsComeAloneUntilSomeSucceed(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.drop(12)
+		c := s.member()
+		var sizes []int
+		for _, status := range []kgo.AckStatus{kgo.AckRelease, kgo.AckAccept, kgo.AckAccept, kgo.AckRelease, kgo.AckAccept} {
+			batch, err := c.Poll(s.Within(time.Minute), 0)
+			require.NoError(t, err)
+			sizes = append(sizes, len(batch.Records))
+			c.MarkAcks(status, batch.Records...)
+			_, err = c.FlushAcks(t.Context())
+			require.NoError(t, err)
+		}
+		require.Equal(t, []int{1, 1, 2, 4, 1}, sizes)
+	})
+}
+
+func TestOneMemberSearchesATopic(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		dropped := s.drop(5)
+		ctx, stop := context.WithCancel(t.Context())
+		got := make(chan string, 100)
+		var members sync.WaitGroup
+		for range 6 {
+			c := s.member()
+			members.Go(func() {
+				for r, err := range c.Records(ctx) {
+					if err == nil {
+						accept(r)
+						got <- string(r.Value)
+					}
+				}
+			})
+		}
+		bubble.Pass(30 * time.Second)
+		before := s.Cluster.Requests(int16(kmsg.DescribeShareGroupOffsets))
+		bubble.Pass(100 * time.Second)
+		searches := s.Cluster.Requests(int16(kmsg.DescribeShareGroupOffsets)) - before
+		stop()
+		members.Wait()
+		require.GreaterOrEqual(t, searches, 10)
+		require.LessOrEqual(t, searches, 22, "one search every 5 to 10 s, and a checkpoint")
+		close(got)
+		var values []string
+		for v := range got {
+			values = append(values, v)
+		}
+		require.Subset(t, values, dropped)
+	})
+}
+
+// The process is killed as soon as the broker has its acknowledgements.
+func TestRecordsThatAreFinishedOutsideATransactionNeverComeBack(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.order(2)
+		nc := s.process()
+		c := s.plain(nc, shareconsumer.ClaimLog(shopLog))
+		s.next(c).Ack(kgo.AckAccept)
+		s.next(c).Ack(kgo.AckReject)
+		results, err := c.FlushAcks(t.Context())
+		require.NoError(t, err)
+		require.NoError(t, results.FirstErr())
+		nc.Close()
+		bubble.Pass(time.Minute) // until the group has no members
+		require.Equal(t, int64(2), s.startOffset())
+		require.Empty(t, s.acceptAll(s.member()))
+		require.Zero(t, s.said.Count(saysRecovering))
+	})
+}
+
+func TestMarkWaitsForItsNote(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.order(1)
+		c := s.member()
+		r := s.next(c)
+		writes := s.Cut(kmsg.Produce, txntest.CutBefore)
+		accept(r)
+		require.Empty(t, s.pollFor(10*time.Second, c, accept))
+		require.Positive(t, writes.Hits())
+		require.LessOrEqual(t, s.startOffset(), int64(0))
+
+		writes.Remove()
+		results, err := c.FlushAcks(s.Within(time.Minute))
+		require.NoError(t, err)
+		require.NoError(t, results.FirstErr())
+		require.Equal(t, int64(1), s.startOffset())
+	})
+}
+
+func TestMarkFailsIfItsNoteIsRejected(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.order(1)
+		c := s.member()
+		r := s.next(c)
+		_, err := s.admin.DeleteTopic(t.Context(), shopLog)
+		require.NoError(t, err)
+		accept(r)
+		results, err := c.FlushAcks(s.Within(time.Minute))
+		require.NoError(t, err)
+		require.Error(t, results.FirstErr())
+		require.LessOrEqual(t, s.startOffset(), int64(0))
+	})
+}
+
+// docs/reference/claim-log.md has these steps.
+func TestSkippedRecordsStopTheMembersUntilSomebodyDecides(t *testing.T) {
+	for name, tc := range map[string]struct {
+		decide func(*shop) error
+		want   []string
+	}{
+		"MarkSkipped": {func(s *shop) error {
+			return shareconsumer.MarkSkipped(s.T.Context(), s.Client, shopLog, shopGroup, "orders")
+		}, []string{"3"}},
+		"MarkDropped": {func(s *shop) error {
+			return shareconsumer.MarkDropped(s.T.Context(), s.Client, shopLog, shopGroup, "orders")
+		}, []string{"1", "2", "3"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inShop(t, func(t *testing.T, s *shop) {
+				s.order(1)
+				s.acceptAll(s.member())
+				s.order(3)
+				s.moveTo(3)
+				c := s.member()
+				require.ErrorIs(t, s.firstError(c), shareconsumer.ErrClaimLogConfig)
+				require.ErrorContains(t, c.Err(), `between offsets 1 and 2 of partition 0 of topic "orders"`)
+				require.ErrorContains(t, c.Err(), "ktxn claims skip")
+				require.ErrorContains(t, c.Err(), "ktxn claims recover")
+				require.Zero(t, c.GroupMetadata().MemberEpoch)
+
+				require.NoError(t, tc.decide(s))
+				require.ElementsMatch(t, tc.want, s.acceptAll(c))
+			})
+		})
+	}
+}
+
+func TestDroppedRecordCanBeSkipped(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.drop(1)
+		require.NoError(t, shareconsumer.MarkSkipped(t.Context(), s.Client, shopLog, shopGroup, "orders"))
+		later := s.order(1)
+		require.Equal(t, later, s.acceptAll(s.member()))
+	})
+}
+
+// Like an operator's skip, markers and aborted records leave offsets that no member has received twice.
+func TestPassedOffsetsWithoutRecordsStopNoMember(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.order(1)
+		s.acceptAll(s.member())
+		s.writeAborted("aborted")
+		later := s.order(1)
+		s.moveTo(3)
+		require.Equal(t, later, s.acceptAll(s.member()))
+	})
+}
+
+func TestRetentionIsReportedOnlyForUnfinishedRecords(t *testing.T) {
+	const saysLost = "lost unprocessed"
+	inShop(t, func(t *testing.T, s *shop) {
+		s.Write("0", "1") // and a marker at offset 2
+		c := s.member()
+		accept(s.next(c))
+		accept(s.next(c))
+		require.NoError(t, c.Close(t.Context()))
+		s.deleteBelow(3)
+		s.order(1)
+		require.Len(t, s.acceptAll(s.member()), 1)
+		require.Empty(t, s.said.Lines(saysLost))
+
+		s.order(3)
+		s.deleteBelow(6)
+		require.Len(t, s.acceptAll(s.member()), 1)
+		require.Equal(t, 1, s.said.Count(saysLost, "between offsets 4 and 5", "retention"))
+	})
+}
+
+// The brokers report only how many offsets above the start are finished.
+func TestRecordsThatAPredecessorHasAcceptedAreNotDropped(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		values := s.order(10)
+		predecessor := s.plain(s.Client)
+		for range values {
+			if r := s.next(predecessor); r.Offset >= 5 {
+				accept(r)
+			}
+		}
+		require.NoError(t, predecessor.Close(t.Context()))
+		require.NoError(t, shareconsumer.CreateClaimLog(t.Context(), s.Client, shopLog, nil))
+		require.ElementsMatch(t, values[:5], s.acceptAll(s.member()))
+	})
+}
+
+func TestHealthyGroupRecoversNothing(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		c := s.member()
+		for range 10 {
+			s.Write("a", "b")
+			require.Len(t, s.pollFor(4*time.Second, c, accept), 2)
+		}
+		require.Empty(t, s.acceptAll(c))
+		require.Empty(t, s.said.Messages())
+	})
+}

@@ -1,0 +1,56 @@
+package shareconsumer
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
+)
+
+// searchRole decides which topics a member searches for dropped records. It belongs to the finder's goroutine.
+//
+// A topic is searched by the member that is assigned its partition 0. If several are, the one with the lowest
+// member ID searches. The cost of the searches therefore does not grow with the group, and a dropped record is
+// normally found once. If two members search for a moment, only one of their claims on a record commits.
+type searchRole struct {
+	proto *protocol
+
+	epoch int32             // the member epoch at which ceded was determined
+	ceded map[[16]byte]bool // the topics that another member searches; any change of the group changes the epoch
+}
+
+// topics returns those of the candidates that the member searches now. It sends a request only if there may be one.
+func (sr *searchRole) topics(ctx context.Context, candidates []string) []string {
+	pr := sr.proto
+	pr.mu.Lock()
+	if pr.epoch != sr.epoch {
+		sr.epoch = pr.epoch
+		sr.ceded = make(map[[16]byte]bool)
+	}
+	own := make(map[[16]byte]string)
+	for _, topic := range candidates {
+		t := pr.tc.CachedTopic(topic)
+		if t != nil && pr.assignment[partitionKey{t.ID, 0}] && !sr.ceded[t.ID] {
+			own[t.ID] = topic
+		}
+	}
+	pr.mu.Unlock()
+	if len(own) == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
+	defer cancel()
+	members, _ := query.ShareGroupMembers(ctx, pr.tc, pr.group) // a search too many is better than none
+	for _, m := range members {
+		// A member with an older epoch may be dead, or about to lose the partition.
+		comesFirst := m.MemberID < pr.memberID && m.MemberEpoch >= sr.epoch
+		for _, t := range m.Assignment.TopicPartitions {
+			if comesFirst && slices.Contains(t.Partitions, 0) {
+				sr.ceded[t.TopicID] = true
+				delete(own, t.TopicID)
+			}
+		}
+	}
+	return slices.Sorted(maps.Values(own))
+}
