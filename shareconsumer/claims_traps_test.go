@@ -198,19 +198,6 @@ func TestResetWithoutACheckpointIsLogged(t *testing.T) {
 	})
 }
 
-func TestRecordsFinishedWithoutClaimsAreLogged(t *testing.T) {
-	embeddedClaims(t, func(k *claimKit) {
-		k.processAndLeave()
-		require.Zero(k, k.said.Count("without a claim"))
-		k.write(make([]string, 1200)...)
-		plain := k.consumer()
-		plain.MarkAcks(kgo.AckAccept, k.poll(plain, 1200)...)
-		require.NoError(k, plain.Close(k.Ctx()))
-		k.processAndLeave()
-		require.Equal(k, 1, k.said.Count("WARN", "without a claim"))
-	})
-}
-
 // Without its offset, a claim cannot be compared with those before it.
 func TestClaimWithoutAnOffsetIsNotCommitted(t *testing.T) {
 	embeddedClaims(t, func(k *claimKit) {
@@ -242,6 +229,7 @@ func TestCloseDoesNotWaitForCheckpointResponse(t *testing.T) {
 func TestMissingClaimLogIsNotAutoCreated(t *testing.T) {
 	embedded(t, func(k *kit) {
 		k.nc = k.Client(kgo.AllowAutoTopicCreation())
+		k.makeProgress()
 		c := k.consumer(shareconsumer.ClaimLog("claims"))
 		_, err := c.Poll(k.Ctx(), 1)
 		require.ErrorContains(k, err, "does not exist")

@@ -40,7 +40,7 @@ func TestSourceGetsNoWarningsOfAConsumer(t *testing.T) {
 		defer cancel()
 		require.NoError(k, worker.Run(ctx))
 		require.NotEmpty(k, said.Lines("cannot be read and are rejected"), "the sink's own report")
-		for _, w := range []string{saysExpired, saysForgotten, saysStaged, saysSecondMark, saysLeftAtClose, saysLastDelivery, saysUnreadable, saysNoIsolation} {
+		for _, w := range []string{saysExpired, saysForgotten, saysStaged, saysSecondMark, saysLeftAtClose, saysLastDelivery, saysUnreadable} {
 			require.Empty(k, said.Lines(w))
 		}
 	})

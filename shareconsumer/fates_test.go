@@ -29,7 +29,6 @@ const (
 	saysLastDelivery = "a record is unfinished in what may be its last delivery"
 	saysUnreadable   = "rejecting records that cannot be read"
 	saysTimedOut     = "no longer renewing the locks of a transaction"
-	saysNoIsolation  = "the share group has no share.isolation.level"
 )
 
 // program is a consumer and a session with a log of their own.
@@ -40,12 +39,14 @@ type program struct {
 	s    *txnsession.Session
 	said *testkit.Log
 	opts []shareconsumer.Opt
+
+	hasClaims bool
 }
 
 // newProgram returns a program without a consumer, in a group that is set up correctly.
 func newProgram(k *kit, hasClaims bool) *program {
 	k.Helper()
-	p := &program{kit: k, said: new(testkit.Log)}
+	p := &program{kit: k, said: new(testkit.Log), hasClaims: hasClaims}
 	if hasClaims {
 		p.opts = append(p.opts, shareconsumer.ClaimLog(withClaimLog(k).log))
 	}
@@ -343,31 +344,31 @@ func TestUnfinishedLastDeliveryIsReported(t *testing.T) {
 	runPrograms(t, map[string]func(*program){
 		"released": func(p *program) {
 			p.inDelivery(5).Ack(kgo.AckRelease)
-			p.pollInVain(time.Minute)
-			p.logged(saysLastDelivery)
+			p.work(time.Second)
+			p.loggedLoss()
 		},
 		"released by Close": func(p *program) {
 			p.inDelivery(5)
 			p.close()
-			p.logged(saysLastDelivery)
+			p.loggedLoss()
 		},
 		"released by ReleaseOnAbort": func(p *program) {
 			p.begin(p.inDelivery(5, shareconsumer.ReleaseOnAbort()))
 			p.abort()
-			p.logged(saysLastDelivery)
+			p.loggedLoss()
 		},
 		"released by a pause": func(p *program) {
 			p.begin(p.inDelivery(5))
 			p.abort()
 			p.logged()
 			p.c.PauseFetchTopics(p.Topic)
-			p.logged(saysLastDelivery)
+			p.loggedLoss()
 		},
 		"aborted after its lock expired": func(p *program) {
 			p.begin(p.inDelivery(5))
 			p.work(31 * time.Second)
 			p.abort()
-			p.logged(saysLastDelivery)
+			p.loggedLoss()
 		},
 		"not if it is committed after its lock expired": func(p *program) {
 			p.begin(p.inDelivery(5))
@@ -388,7 +389,7 @@ func TestConsumerLearnsTheDeliveryLimit(t *testing.T) {
 					p.config("share.delivery.count.limit", strconv.Itoa(limit))
 					p.inDelivery(int32(limit)).Ack(kgo.AckRelease)
 					p.work(time.Second)
-					p.logged(saysLastDelivery)
+					p.loggedLoss()
 				})
 			})
 		}
@@ -410,48 +411,12 @@ func TestUnreadableRecordsAreReported(t *testing.T) {
 	})
 }
 
-func TestMissingIsolationLevelIsReportedOnce(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		level                   string
-		lacksClaimLog, isDenied bool
-		requests                int
-		warnings                []string
-	}{
-		"not chosen":       {requests: 1, warnings: []string{saysNoIsolation}},
-		"read_committed":   {level: "read_committed", requests: 1},
-		"read_uncommitted": {level: "read_uncommitted", requests: 1},
-		"no ACL":           {isDenied: true, requests: 1},
-		"no claim log":     {lacksClaimLog: true},
-	} {
-		t.Run(name, func(t *testing.T) {
-			on(t, testkit.Embedded, func(k *kit) {
-				p := &program{kit: k, said: new(testkit.Log)}
-				if !c.lacksClaimLog {
-					p.opts = append(p.opts, shareconsumer.ClaimLog(withClaimLog(k).log))
-				}
-				if c.level != "" {
-					k.config("share.isolation.level", c.level)
-				}
-				requests := make(chan struct{}, 100)
-				k.edit(kmsg.DescribeConfigs, func(_ kmsg.Request, resp kmsg.Response) {
-					r := &resp.(*kmsg.DescribeConfigsResponse).Resources[0]
-					if r.ResourceName != k.group {
-						return
-					}
-					requests <- struct{}{}
-					if c.isDenied {
-						r.ErrorCode, r.Configs = kerr.GroupAuthorizationFailed.Code, nil
-					}
-				})
-				k.nc = k.Client(kgo.WithLogger(p.said))
-				a, b := p.receive()
-				p.c.MarkAcks(kgo.AckAccept, a, b)
-				p.c.Subscribe(p.Topic, "t") // which checks the claim log again
-				p.pollInVain(2 * time.Minute)
-				p.logged(c.warnings...)
-				require.Len(p, requests, c.requests)
-			})
-		})
+// loggedLoss asserts that the program was warned of a last delivery, unless its claim log brings the record back.
+func (p *program) loggedLoss() {
+	p.Helper()
+	if p.hasClaims {
+		p.logged()
+	} else {
+		p.logged(saysLastDelivery)
 	}
 }

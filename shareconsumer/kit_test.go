@@ -117,6 +117,15 @@ func (k *kit) consumer(opts ...shareconsumer.Opt) *shareconsumer.Consumer {
 	return c
 }
 
+// makeProgress has a member without a claim log accept a record, so that the group is no longer new.
+func (k *kit) makeProgress() {
+	k.Helper()
+	k.write("progress")
+	c := k.consumer()
+	k.poll(c, 1)[0].Ack(kgo.AckAccept)
+	require.NoError(k, c.Close(k.Ctx()))
+}
+
 // poll polls until it has n records.
 func (k *kit) poll(c *shareconsumer.Consumer, n int) []*shareconsumer.Record {
 	k.Helper()

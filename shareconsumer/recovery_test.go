@@ -249,8 +249,9 @@ func TestRetentionIsReportedOnlyForUnfinishedRecords(t *testing.T) {
 		require.Len(t, s.acceptAll(s.member()), 1)
 		require.Empty(t, s.said.Lines(saysLost))
 
-		s.order(3)
+		s.order(2)
 		s.deleteBelow(6)
+		s.order(1)
 		require.Len(t, s.acceptAll(s.member()), 1)
 		require.Equal(t, 1, s.said.Count(saysLost, "between offsets 4 and 5", "retention"))
 	})

@@ -4,6 +4,7 @@ import (
 	"context"
 	"maps"
 	"slices"
+	"time"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
 )
@@ -16,9 +17,13 @@ import (
 type searchRole struct {
 	proto *protocol
 
-	epoch int32             // the member epoch at which ceded was determined
-	ceded map[[16]byte]bool // the topics that another member searches; any change of the group changes the epoch
+	epoch      int32             // the member's epoch, which every change of the group changes
+	epochSince time.Time         // when topics first saw that epoch
+	ceded      map[[16]byte]bool // the topics that another member searches in that epoch
 }
+
+// catchUpTime is how long a live member may take to get a new epoch: two of Kafka's default heartbeat intervals.
+const catchUpTime = 10 * time.Second
 
 // topics returns those of the candidates that the member searches now. It sends a request only if there may be one.
 func (sr *searchRole) topics(ctx context.Context, candidates []string) []string {
@@ -26,6 +31,7 @@ func (sr *searchRole) topics(ctx context.Context, candidates []string) []string 
 	pr.mu.Lock()
 	if pr.epoch != sr.epoch {
 		sr.epoch = pr.epoch
+		sr.epochSince = time.Now()
 		sr.ceded = make(map[[16]byte]bool)
 	}
 	own := make(map[[16]byte]string)
@@ -43,11 +49,13 @@ func (sr *searchRole) topics(ctx context.Context, candidates []string) []string 
 	defer cancel()
 	members, _ := query.ShareGroupMembers(ctx, pr.tc, pr.group) // a search too many is better than none
 	for _, m := range members {
-		// A member with an older epoch may be dead, or about to lose the partition.
-		comesFirst := m.MemberID < pr.memberID && m.MemberEpoch >= sr.epoch
+		// A member with an older epoch may be about to lose the partition, and is probably dead after catchUpTime.
+		isCurrent := m.MemberEpoch >= sr.epoch
+		isAlive := isCurrent || time.Since(sr.epochSince) < catchUpTime
+		comesFirst := isAlive && m.MemberID < pr.memberID
 		for _, t := range m.Assignment.TopicPartitions {
 			if comesFirst && slices.Contains(t.Partitions, 0) {
-				sr.ceded[t.TopicID] = true
+				sr.ceded[t.TopicID] = sr.ceded[t.TopicID] || isCurrent
 				delete(own, t.TopicID)
 			}
 		}

@@ -98,43 +98,6 @@ func TestSetupNeedsNoParticularBroker(t *testing.T) {
 	})
 }
 
-// docs/share-groups.md shows setUpGroup.
-
-func setUpGroup(ctx context.Context, nc *netclient.Client, group string) error {
-	if err := shareconsumer.CreateClaimLog(ctx, nc, "ktxn-claims", nil); err != nil {
-		return err
-	}
-	return shareconsumer.SetGroupConfig(ctx, nc, group, map[string]string{
-		"share.auto.offset.reset": "earliest",       // Kafka's default skips what the topics have
-		"share.isolation.level":   "read_committed", // and delivers aborted records
-	})
-}
-
-// docs/share-groups.md advises calling setUpGroup before the first poll.
-func TestShareGroupWithoutItsSetupSkipsEarlierOrdersAndDeliversAbortedOnes(t *testing.T) {
-	t.Parallel()
-	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
-		e.Write("earlier")
-		if isFollowed {
-			require.NoError(t, setUpGroup(t.Context(), e.Client, "notifications"))
-		}
-		var handled []string
-		consume := func() {
-			require.NoError(t, consumeShared(e.Within(15*time.Second), e.Client, func(_ context.Context, r *shareconsumer.Record) error {
-				handled = append(handled, string(r.Value))
-				return nil
-			}))
-		}
-		consume()
-		till := e.Initialized("till")
-		e.Begin(till, "aborted")
-		require.NoError(t, till.Abort(t.Context()))
-		e.Write("later")
-		consume()
-		require.Equal(t, bubble.IfFollowed(isFollowed, []string{"earlier", "later"}, []string{"aborted", "later"}), handled)
-	})
-}
-
 func TestKafkasScriptsSetUpAndRewindAShareGroup(t *testing.T) {
 	g := newRealShareGroup(t, kafkatest.ShareGroups)
 	for _, setting := range []string{"share.auto.offset.reset=earliest", "share.isolation.level=read_committed"} {

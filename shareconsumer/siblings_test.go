@@ -41,6 +41,7 @@ func TestMemberWithAClosedClientRejectsNobody(t *testing.T) {
 
 func TestMemberWithAMissingClaimLogRejectsNobody(t *testing.T) {
 	embeddedClaims(t, func(k *claimKit) {
+		k.makeProgress()
 		k.write("0")
 		_, err := k.consumer(shareconsumer.ClaimLog("missing")).Poll(k.Ctx(), 1)
 		require.ErrorContains(k, err, "does not exist")

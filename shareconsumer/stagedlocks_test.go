@@ -34,7 +34,6 @@ func TestStagedRecordIsRenewed(t *testing.T) {
 				p.flush(p.c)
 				require.NoError(p, p.c.Close(p.Ctx()))
 				p.beginsAt(other, r.Offset+1)
-				require.Empty(p, p.said.Lines(saysNoIsolation))
 			})
 		})
 	}

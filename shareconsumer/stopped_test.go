@@ -55,6 +55,7 @@ func TestErrIsNilDuringAnOutageAndReportsAClose(t *testing.T) {
 
 func TestErrReportsAMissingClaimLogUntilItIsCreated(t *testing.T) {
 	each(t, func(k *kit) {
+		k.makeProgress()
 		log := "claims-" + k.group
 		c := k.consumer(shareconsumer.ClaimLog(log))
 		_, err := c.Poll(k.Ctx(), 1)
@@ -74,6 +75,7 @@ func TestErrReportsAForbiddenClaimUntilOneIsWritten(t *testing.T) {
 		k := withClaimLog(base)
 		c, s := k.member("id")
 		k.write("a")
+		shareconsumer.Batch{Records: k.poll(c, 1)}.Rewind() // the first Poll writes the baseline
 		k.inject(kmsg.Produce, faultnet.Answer, 1, kerr.TopicAuthorizationFailed.Code)
 		require.ErrorIs(k, k.commitNext(c, s), shareconsumer.ErrClaimLogConfig)
 		bubble.Pass(time.Second)
@@ -100,13 +102,14 @@ func TestErrReportsADeletedClaimLog(t *testing.T) {
 	})
 }
 
-func TestErrReportsATransactionWithoutAClaimLog(t *testing.T) {
+// A worker that exited would bring its records closer to the delivery limit.
+func TestErrIsNilAfterATransactionWithoutAClaimLog(t *testing.T) {
 	on(t, testkit.Embedded, func(k *kit) {
 		c, s, recs := k.begun(1)
-		require.Error(k, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...))
+		require.ErrorContains(k, c.AcknowledgeTransactionally(k.Ctx(), s, shareconsumer.Accept(recs...)...), "the option ClaimLog")
 		require.NoError(k, s.Abort(k.Ctx()))
 		shareconsumer.Batch{Records: recs}.Rewind()
 		k.poll(c, 1)
-		require.ErrorIs(k, c.Err(), shareconsumer.ErrTransactionalAcksUnsupported)
+		require.NoError(k, c.Err())
 	})
 }

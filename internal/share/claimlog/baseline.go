@@ -50,10 +50,7 @@ func (l *Log) storeBaselines(ctx context.Context, ps *Positions, names map[Parti
 		}
 	}
 	if len(baselines) > 0 {
-		if err := l.write(ctx, VerifiedRecord(l.group, ps.generation, baselines).Encode()); err != nil {
-			return err
-		}
-		if err := l.ReadToEnd(ctx); err != nil {
+		if err := l.writeAndRead(ctx, VerifiedRecord(l.group, ps.generation, baselines)); err != nil {
 			return err
 		}
 	}

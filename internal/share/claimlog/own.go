@@ -10,8 +10,8 @@ func (l *Log) Committed(producerID, offset int64) {
 	l.committed = &ownClaim{producerID, offset}
 }
 
-// applyOwn applies the member's claim and the marker before it to the view, without a Fetch, if no one
-// else has written to the log since the member's last commit.
+// applyOwn applies the member's claim to the view, without a Fetch, if the view has all earlier entries. It also does if
+// only the marker of the member's last commit is missing.
 //
 // A transaction writes only after the markers of its producer's previous one, so a single entry
 // between two claims of a producer must be that marker. That does not hold after a disruption:
@@ -30,10 +30,12 @@ func (l *Log) applyOwn(rec Record, at ownClaim) {
 	wasDisrupted := l.disruptions != before
 	followsOwnCommit := l.committed != nil && *l.committed == ownClaim{at.producerID, at.offset - 2}
 	isMarkerNext := l.view.Next() == at.offset-1
-	if wasDisrupted || !followsOwnCommit || !isMarkerNext {
+	if followsOwnCommit && isMarkerNext && !wasDisrupted {
+		l.view.Marker(at.offset-1, at.producerID, true)
+	}
+	if l.view.Next() != at.offset {
 		return
 	}
-	l.view.Marker(at.offset-1, at.producerID, true)
 	l.view.Record(at.offset, at.producerID, rec)
 	l.growth.add(rec, len(rec.Encode()))
 	l.trimIfDue()

@@ -29,11 +29,19 @@ func (l *Log) write(ctx context.Context, value []byte) error {
 	})
 }
 
+// writeAndRead is write, and then reads the record back into the view.
+func (l *Log) writeAndRead(ctx context.Context, r Record) error {
+	if err := l.write(ctx, r.Encode()); err != nil {
+		return err
+	}
+	return l.ReadToEnd(ctx)
+}
+
 // isTransient reports whether a write may succeed later. kgo retries most failures itself, but gives up if a
 // connection is cut before its first response, or if a broker does not know the topic yet.
 func isTransient(err error) bool {
 	if code, isFromBroker := errors.AsType[*kerr.Error](err); isFromBroker {
-		return code.Retriable
+		return code.Retriable || errors.Is(code, kerr.UnknownServerError)
 	}
 	return err != nil && !errors.Is(err, kgo.ErrClientClosed)
 }
