@@ -86,7 +86,8 @@ func TestBusySinkDoesNotQueryItsLag(t *testing.T) {
 		k.setUpShareGroup()
 		lags := &responseBytes{key: kmsg.DescribeShareGroupOffsets}
 		w, err := sharesink.New(k.client(netclient.WithHooks(k.collector, lags)),
-			sharesink.Config{Name: "w", Group: "g", Topics: []string{"in"}}, func() sharesink.Task { return new(slowTask) })
+			sharesink.Config{Name: "w", Group: "g", Topics: []string{"in"}, KafkaMayDropRecords: true}, // so that no finder queries it
+			func() sharesink.Task { return new(slowTask) })
 		require.NoError(k, err)
 		k.start(w.Run)
 		for range 60 {

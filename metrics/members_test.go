@@ -137,8 +137,11 @@ func (k *kit) inputWithReplays() {
 func TestLoopCountsPassedOverRecordsOnceDespiteRetries(t *testing.T) {
 	inBothGroups(t, func(k *kit, in txnloop.Source) {
 		k.inputWithReplays()
-		abort := k.inject(kmsg.Produce, txntest.Answer, 1, kerr.TransactionAbortable.Code)
+		var abort *txntest.Injection
 		k.loopOf(in, func(ctx context.Context, tx *txnloop.Tx, _ *kgo.Record) error {
+			if abort == nil { // any earlier, it would hit a share group's baseline
+				abort = k.inject(kmsg.Produce, txntest.Answer, 1, kerr.TransactionAbortable.Code)
+			}
 			tx.Produce(ctx, &kgo.Record{Topic: "out"}, nil)
 			return nil
 		})

@@ -88,7 +88,7 @@ func (k *kit) crash(die func(nw *faultnet.Net, w *running), put func(nw *faultne
 	const warmUp = 100 // records, after which one fetch has room for all 30
 	k.produce(warmUp)
 	nw := k.network()
-	cfg := k.atLeastOnce()
+	cfg := k.withoutClaimLog()
 	cfg.CommitInterval, cfg.StopTimeout = time.Hour, 100*time.Millisecond
 	first := &task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 		switch last := rs[len(rs)-1].Offset; {
@@ -104,7 +104,7 @@ func (k *kit) crash(die func(nw *faultnet.Net, w *running), put func(nw *faultne
 	die(nw, w)
 
 	second := new(task)
-	w2 := k.run(k.nc, k.atLeastOnce(), only(second))
+	w2 := k.run(k.nc, k.withoutClaimLog(), only(second))
 	k.eventually(func() bool { return second.count() == 30 }, "nothing is lost")
 	require.NoError(k, w2.stop())
 	require.Equal(k, once("", warmUp, warmUp+30), second.taken)
@@ -153,7 +153,7 @@ func TestLostAcksAreReportedAndRedelivered(t *testing.T) {
 			}
 			return nil
 		}}
-		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), k.atLeastOnce(), only(tk))
+		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), k.withoutClaimLog(), only(tk))
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 30 }, "all is accepted in the end")
 		require.NoError(k, w.stop())
 		require.Equal(k, 1, refused.Hits())
@@ -222,7 +222,7 @@ func TestRetriableRecordIsPutAgainAlone(t *testing.T) {
 	})
 }
 
-// The worker loses its lock while it stores the order.
+// The worker loses its lock while it stores the order. With a claim log, it would take a crash to repeat the order.
 // docs/sharesink.md advises an upsert.
 func TestSinkStoresARedeliveredOrderOnceOnlyWithAnUpsert(t *testing.T) {
 	t.Parallel()
@@ -239,7 +239,31 @@ func TestSinkStoresARedeliveredOrderOnceOnlyWithAnUpsert(t *testing.T) {
 			}
 			return nil
 		}}
-		require.NoError(t, sinkOf(e, sharesink.Config{}, table)(e.Within(time.Minute), e.Client))
+		require.NoError(t, sinkOf(e, sharesink.Config{KafkaMayDropRecords: true}, table)(e.Within(time.Minute), e.Client))
 		require.Len(t, rows, bubble.IfFollowed(isFollowed, 1, 2))
+	})
+}
+
+// Kafka drops the record, since that was its last delivery. The finder must not take it for an unfinished one.
+func TestRecordThatIsWrittenAfterItsLockExpiredGetsNoDeadLetter(t *testing.T) {
+	runOn(t, embedded, 1, func(k *kit) {
+		k.config("share.delivery.count.limit", "2")
+		cfg, nw := k.atLeastOnce(), k.network()
+		cfg.DeadLetterTopic = k.letters
+		noRenewals(nw)
+		k.produce(1)
+		k.nothingDelivered() // delivers it
+		w := k.run(k.client(kgo.Dialer(nw.Dial)), cfg, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			nw.Inject(faultnet.Fault{Key: int16(kmsg.DescribeShareGroupOffsets), Node: faultnet.Any, Action: faultnet.DelayRequest, Times: faultnet.Forever})
+			time.Sleep(35 * time.Second) // the bubble's clock
+			return k.mirror(ctx, tc, rs)
+		}}))
+		bubble.Pass(time.Minute)
+		require.NoError(k, w.stop())
+		w = k.run(k.client(), cfg, only(&task{put: k.mirror}))
+		bubble.Pass(time.Minute)
+		require.NoError(k, w.stop())
+		require.Equal(k, once("out ", 0, 1), k.read(k.out))
+		require.Empty(k, k.read(k.letters))
 	})
 }

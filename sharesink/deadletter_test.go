@@ -149,7 +149,7 @@ func TestDeadLetterOutageUsesUpNoDeliveries(t *testing.T) {
 		k.config("share.delivery.count.limit", "2")
 		cfg.DeadLetterTopic, cfg.OnFatal = k.letters, sharesink.RejectAndContinue
 		nw, h := k.network(), new(hooks)
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Times: 6, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Times: 6, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		most := int32(0)
 		k.produce(3)
 		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
@@ -175,7 +175,7 @@ func TestDeadLetterOutageRepeatsNoPut(t *testing.T) {
 				cfg := k.atLeastOnce()
 				cfg.DeadLetterTopic = k.letters
 				nw, h := k.network(), new(hooks)
-				nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Times: 3, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+				nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Times: 3, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 				puts := make(map[string]int)
 				tk := &task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 					errs := make(sharesink.RecordErrors)
@@ -216,7 +216,7 @@ func TestDeadLettersAreWrittenOnce(t *testing.T) {
 			require.NoError(k, k.emb.MoveLeader(k.letters, p, p))
 		}
 		nw, h := k.network(), new(hooks)
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: 1, Times: 3, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: 1, Times: 3, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		cfg := k.atLeastOnce()
 		cfg.DeadLetterTopic, cfg.OnFatal = k.letters, sharesink.RejectAndContinue
 		k.produce(30)

@@ -85,7 +85,9 @@ func TestTypedNilErrorIsAnOrdinaryFailure(t *testing.T) {
 func TestPanicErrorUnwrapsToItsValue(t *testing.T) {
 	on(t, onlyEmbedded, 1, func(k *kit) {
 		k.produce(1)
-		err := k.run(k.nc, k.atLeastOnce(), only(&task{put: func(context.Context, sharesink.TaskContext, []*shareconsumer.Record) error {
+		cfg := k.atLeastOnce()
+		cfg.DeadLetterTopic = k.letters
+		err := k.run(k.nc, cfg, only(&task{put: func(context.Context, sharesink.TaskContext, []*shareconsumer.Record) error {
 			panic(sharesink.Retriable(errDown))
 		}})).wait()
 		require.ErrorIs(k, err, errDown)

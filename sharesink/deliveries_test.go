@@ -67,7 +67,7 @@ func TestRestartedWorkerWaitsForItsOutputACL(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 		nw := k.network()
 		denied := nw.Inject(faultnet.Fault{
-			Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.Answer, Times: faultnet.Forever, Code: kerr.TopicAuthorizationFailed.Code,
+			Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Times: faultnet.Forever, Code: kerr.TopicAuthorizationFailed.Code,
 		})
 		k.waitsAfterRestart(cfg, nw, kerr.TopicAuthorizationFailed, denied.Remove)
 		require.Positive(k, denied.Hits())

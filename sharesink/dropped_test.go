@@ -63,7 +63,7 @@ func TestAtLeastOnceSinkCreatesAClaimLogUnlessKafkaMayDropRecords(t *testing.T) 
 	for name, mayDrop := range map[string]bool{"default": false, "opted out": true} {
 		t.Run(name, func(t *testing.T) {
 			runOn(t, embedded, 1, func(k *kit) {
-				cfg := k.atLeastOnce()
+				cfg := k.baseConfig()
 				cfg.KafkaMayDropRecords = mayDrop
 				k.produce(2)
 				w := k.run(k.nc, cfg, only(&task{put: k.mirror}))
@@ -78,9 +78,7 @@ func TestAtLeastOnceSinkCreatesAClaimLogUnlessKafkaMayDropRecords(t *testing.T) 
 
 func TestKafkaMayDropRecordsExcludesAClaimLog(t *testing.T) {
 	runOn(t, embedded, 1, func(k *kit) {
-		named := k.atLeastOnce()
-		named.ClaimLog = "claims"
-		for _, cfg := range []sharesink.Config{named, k.exactlyOnce()} {
+		for _, cfg := range []sharesink.Config{k.atLeastOnce(), k.exactlyOnce()} {
 			cfg.KafkaMayDropRecords = true
 			_, err := sharesink.New(k.nc, cfg, only(new(task)))
 			require.ErrorContains(k, err, "KafkaMayDropRecords")

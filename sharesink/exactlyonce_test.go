@@ -301,7 +301,7 @@ func TestFailedPutCostsOthersNoDelivery(t *testing.T) {
 				h := new(hooks)
 				cfg := k.exactlyOnce()
 				cfg.CommitInterval, cfg.TransactionRecords, cfg.MaxBackoff = time.Hour, 20, 10*time.Millisecond
-				cfg.OnFatal = sharesink.RejectAndContinue
+				cfg.OnFatal, cfg.DeadLetterTopic = sharesink.RejectAndContinue, k.letters
 				cfg.Consumer["max.poll.records"] = "10"
 				k.produce(10)
 				puts, failed, deliveries := 0, 0, make(map[int32]bool)

@@ -19,9 +19,10 @@ import (
 )
 
 // fails runs a task that fails at the batch which begins with "5", and works
-// else. It returns what Run returned, and what the hooks were told.
+// else. The worker has a dead-letter topic. It returns what Run returned, and what the hooks were told.
 func (k *kit) fails(cfg sharesink.Config, how func() error) (*hooks, error) {
 	k.Helper()
+	cfg.DeadLetterTopic = k.letters
 	h := new(hooks)
 	w := k.run(k.client(netclient.WithHooks(h)), cfg, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 		if err := k.mirror(ctx, tc, rs); err != nil {
@@ -44,7 +45,7 @@ func (k *kit) fails(cfg sharesink.Config, how func() error) (*hooks, error) {
 	return h, w.stop()
 }
 
-func TestFatalErrorEndsTheWorker(t *testing.T) {
+func TestFatalErrorEndsAWorkerWithDeadLetters(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 		cause := errors.New("no such table")
 		h, err := k.fails(cfg, func() error { return cause })
@@ -56,13 +57,14 @@ func TestFatalErrorEndsTheWorker(t *testing.T) {
 		require.Len(k, fs, 1)
 		require.True(k, fs[0].Fatal)
 		require.Equal(k, 1, fs[0].Records)
+		require.Equal(k, once("", 5, 6), k.read(k.letters))
 		k.nothingLeft()
 	})
 }
 
 func TestFatalErrorWithRejectAndContinue(t *testing.T) {
 	bothModes(t, func(k *kit, cfg sharesink.Config) {
-		cfg.OnFatal, cfg.DeadLetterTopic = sharesink.RejectAndContinue, k.letters
+		cfg.OnFatal = sharesink.RejectAndContinue
 		h, err := k.fails(cfg, func() error { return errors.New("no such table") })
 		require.NoError(k, err)
 		_, _, letters := h.sum()
@@ -140,7 +142,12 @@ func TestPanicInStartAndStop(t *testing.T) {
 		require.ErrorAs(k, err, &p)
 		err = k.run(k.nc, k.atLeastOnce(), only(&task{start: func(context.Context) error { panic("no start") }})).wait()
 		require.ErrorAs(k, err, &p)
-		w := k.run(k.nc, k.atLeastOnce(), only(&task{stop: func(context.Context) error { panic("no stop") }}))
+		started := make(chan struct{})
+		w := k.run(k.nc, k.atLeastOnce(), only(&task{
+			start: func(context.Context) error { close(started); return nil },
+			stop:  func(context.Context) error { panic("no stop") },
+		}))
+		<-started
 		require.ErrorAs(k, w.stop(), &p)
 		require.ErrorContains(k, k.run(k.nc, k.atLeastOnce(), only(nil)).wait(), "nil")
 	})
@@ -168,11 +175,9 @@ func TestRecordErrorsRejectOnlyTheirRecords(t *testing.T) {
 	for name, tt := range map[string]struct {
 		letters bool
 		policy  sharesink.FatalPolicy
-		stops   bool
 	}{
-		"dead letters":          {true, sharesink.StopWorker, false},
-		"rejected":              {false, sharesink.RejectAndContinue, false},
-		"rejected, and stopped": {false, sharesink.StopWorker, true},
+		"dead letters": {true, sharesink.StopWorker},
+		"rejected":     {false, sharesink.RejectAndContinue},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bothModes(t, func(k *kit, cfg sharesink.Config) {
@@ -184,11 +189,7 @@ func TestRecordErrorsRejectOnlyTheirRecords(t *testing.T) {
 				h := new(hooks)
 				w := k.run(k.client(netclient.WithHooks(h)), cfg, only(&task{put: k.mirrorBut(poison)}))
 				k.eventually(func() bool { a, r, _ := h.sum(); return a == 8 && r == 2 }, "all are settled")
-				if tt.stops {
-					require.ErrorContains(k, w.wait(), "bad value")
-				} else {
-					require.NoError(k, w.stop())
-				}
+				require.NoError(k, w.stop())
 				require.Equal(k, taken, k.read(k.out))
 				got := slices.Sorted(maps.Keys(k.read(k.letters)))
 				if tt.letters {
@@ -205,11 +206,13 @@ func TestRecordErrorsRejectOnlyTheirRecords(t *testing.T) {
 // Of two records one is rejected and one put again. Each failure has the error of its own
 // record.
 func TestFailureNamesOnlyItsRecords(t *testing.T) {
-	for name, letters := range map[string]bool{"dead letter": true, "the worker stops": false} {
+	for name, letters := range map[string]bool{"dead letter": true, "discarded": false} {
 		t.Run(name, func(t *testing.T) {
 			bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 				if letters {
 					cfg.DeadLetterTopic = k.letters
+				} else {
+					cfg.OnFatal = sharesink.RejectAndContinue
 				}
 				k.produce(2)
 				h := new(hooks)
@@ -221,19 +224,13 @@ func TestFailureNamesOnlyItsRecords(t *testing.T) {
 					return sharesink.RecordErrors{rs[0]: sharesink.Retriable(errDown), rs[1]: errors.New("not JSON")}
 				}}))
 				k.eventually(func() bool { _, r, _ := h.sum(); return r == 1 }, "one is refused")
-				ofRefused := func(err error) {
-					require.ErrorContains(k, err, "a record failed, at offset 1 of")
-					require.ErrorContains(k, err, ": not JSON")
-				}
-				if letters {
-					k.eventually(func() bool { a, _, _ := h.sum(); return a == 1 }, "the other is taken")
-					require.NoError(k, w.stop())
-				} else {
-					ofRefused(w.wait())
-				}
+				k.eventually(func() bool { a, _, _ := h.sum(); return a == 1 }, "the other is taken")
+				require.NoError(k, w.stop())
+				require.Len(k, h.of("put"), 2)
 				for _, f := range h.of("put") {
 					if f.Fatal {
-						ofRefused(f.Err)
+						require.ErrorContains(k, f.Err, "a record failed, at offset 1 of")
+						require.ErrorContains(k, f.Err, ": not JSON")
 					} else {
 						require.ErrorContains(k, f.Err, "a record failed, at offset 0 of")
 						require.ErrorContains(k, f.Err, ": "+errDown.Error())
@@ -253,8 +250,8 @@ func TestRecordErrorOfAnotherBatchIsFatal(t *testing.T) {
 	})
 }
 
-// docs/sharesink.md advises these safeguards.
-func TestSinkLosesAnOutagesRecordsOnlyWithoutAnySafeguard(t *testing.T) {
+// docs/sharesink.md says what each of these does in an outage.
+func TestSinkLosesNoRecordInAnOutage(t *testing.T) {
 	t.Parallel()
 	plain := func(err error) error { return err }
 	for name, c := range map[string]struct {
@@ -262,11 +259,11 @@ func TestSinkLosesAnOutagesRecordsOnlyWithoutAnySafeguard(t *testing.T) {
 		mark              func(error) error
 		invoices, letters []string
 	}{
-		"no safeguard":                      {mark: plain},
-		"Retriable":                         {mark: sharesink.Retriable, invoices: []string{"tea"}},
-		"RetryFatal":                        {cfg: sharesink.Config{RetryFatal: true}, mark: plain, invoices: []string{"tea"}},
-		"RetryFatal with RejectAndContinue": {cfg: sharesink.Config{RetryFatal: true, OnFatal: sharesink.RejectAndContinue}, mark: plain},
-		"DeadLetterTopic":                   {cfg: sharesink.Config{DeadLetterTopic: "bad-orders"}, mark: plain, letters: []string{"tea"}},
+		"default":                       {mark: plain, invoices: []string{"tea"}},
+		"Retriable":                     {mark: sharesink.Retriable, invoices: []string{"tea"}},
+		"RejectAndContinue":             {cfg: sharesink.Config{OnFatal: sharesink.RejectAndContinue}, mark: plain, invoices: []string{"tea"}},
+		"DeadLetterTopic":               {cfg: sharesink.Config{DeadLetterTopic: "bad-orders"}, mark: plain, letters: []string{"tea"}},
+		"DeadLetterTopic and Retriable": {cfg: sharesink.Config{DeadLetterTopic: "bad-orders"}, mark: sharesink.Retriable, invoices: []string{"tea"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
@@ -281,6 +278,7 @@ func TestSinkLosesAnOutagesRecordsOnlyWithoutAnySafeguard(t *testing.T) {
 				}})
 				for range 2 { // the second run would get a record that the first has not finished
 					if err := sink(e.Within(time.Minute), e.Client); err != nil {
+						require.NotEmpty(t, c.letters, "only a dead letter stops the worker")
 						require.ErrorIs(t, err, bubble.ErrDown)
 					}
 				}

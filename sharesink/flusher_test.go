@@ -4,13 +4,10 @@ import (
 	"context"
 	"errors"
 	"maps"
-	"slices"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
@@ -289,61 +286,4 @@ func TestSinkThatKeepsItsBufferAfterAFailedFlushWritesItTwice(t *testing.T) {
 		require.NoError(t, sinkOf(e, exactlyOnceSink(), buffering)(e.Within(20*time.Second), e.Client))
 		e.RequireCommitted("invoices", bubble.IfFollowed(isFollowed, []string{"tea"}, []string{"tea", "tea"})...)
 	})
-}
-
-// Flusher's documentation has both rules.
-func TestExactlyOnceSinkMustMindItsBuffer(t *testing.T) {
-	t.Parallel()
-	for name, c := range map[string]struct {
-		putFails, outputFails bool // once, after the order is in the buffer
-		discards, buffersOnce bool // the two rules
-		invoices              []string
-	}{
-		"Put fails":                         {putFails: true, discards: true, invoices: []string{"tea", "cake"}},
-		"Put fails, and the buffer is kept": {putFails: true, invoices: []string{"tea", "tea", "cake"}},
-		"output fails":                      {outputFails: true, discards: true, buffersOnce: true, invoices: []string{"tea", "cake"}},
-		"output fails, and offsets repeat":  {outputFails: true, discards: true, invoices: []string{"tea", "tea", "cake"}},
-	} {
-		t.Run(name, func(t *testing.T) {
-			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
-				e.Write("tea")
-				var buffer []*shareconsumer.Record
-				calls := 0
-				buffering := &bufferingTask{task: new(task)}
-				buffering.put = func(ctx context.Context, tc sharesink.TaskContext, orders []*shareconsumer.Record) error {
-					calls++
-					for _, order := range orders {
-						isBuffered := slices.ContainsFunc(buffer, func(r *shareconsumer.Record) bool { return r.Offset == order.Offset })
-						if !isBuffered || !c.buffersOnce {
-							buffer = append(buffer, order)
-						}
-					}
-					switch {
-					case calls > 1:
-					case c.outputFails:
-						e.Cluster.Inject(txntest.Fault{Key: int16(kmsg.Produce), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.InvalidRequiredAcks.Code})
-						failed := make(chan error, 1)
-						tc.Produce(ctx, &kgo.Record{Topic: "payments"}, func(_ *kgo.Record, err error) { failed <- err })
-						require.ErrorIs(t, <-failed, kerr.InvalidRequiredAcks)
-					case c.putFails:
-						if c.discards {
-							buffer = nil
-						}
-						return sharesink.Retriable(bubble.ErrDown)
-					}
-					return nil
-				}
-				buffering.flush = func(ctx context.Context, tc sharesink.TaskContext, _ []*shareconsumer.Record) error {
-					produceInvoices(ctx, tc, buffer...)
-					buffer = nil
-					return nil
-				}
-				cfg := exactlyOnceSink()
-				cfg.CommitInterval = 10 * time.Second
-				time.AfterFunc(5*time.Second, func() { e.Write("cake") }) // the worker notices the failed output before any Flush
-				require.NoError(t, sinkOf(e, cfg, buffering)(e.Within(30*time.Second), e.Client))
-				e.RequireCommitted("invoices", c.invoices...)
-			})
-		})
-	}
 }

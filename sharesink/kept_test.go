@@ -163,7 +163,7 @@ func TestClusterFailuresUseUpNoDeliveries(t *testing.T) {
 			k.emb.RefuseRegistrations(kerr.CoordinatorNotAvailable.Code, 6)
 		},
 		"output is refused": func(_ *kit, nw *faultnet.Net) {
-			nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Times: 6, Action: faultnet.Answer, Code: kerr.InvalidTxnState.Code})
+			nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Times: 6, Action: faultnet.Answer, Code: kerr.InvalidTxnState.Code})
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
 
 	"github.com/ktxn/ktxn/internal/kafka/request"
@@ -243,6 +244,18 @@ func once(prefix string, from, to int) map[string]int {
 }
 
 func (k *kit) atLeastOnce() sharesink.Config {
+	k.Helper()
+	return k.addClaimLog(k.baseConfig())
+}
+
+// withoutClaimLog is atLeastOnce for a sink that Kafka alone tells which records are finished.
+func (k *kit) withoutClaimLog() sharesink.Config {
+	cfg := k.baseConfig()
+	cfg.KafkaMayDropRecords = true
+	return cfg
+}
+
+func (k *kit) baseConfig() sharesink.Config {
 	return sharesink.Config{
 		Group: k.name, Topics: []string{k.in}, CommitInterval: 50 * time.Millisecond,
 		MaxBackoff: 200 * time.Millisecond, Consumer: map[string]string{"fetch.max.wait.ms": "100"},
@@ -250,7 +263,7 @@ func (k *kit) atLeastOnce() sharesink.Config {
 }
 
 func (k *kit) exactlyOnce() sharesink.Config {
-	cfg := k.atLeastOnce()
+	cfg := k.baseConfig()
 	cfg.Mode, cfg.TransactionalIDPrefix = sharesink.ExactlyOnce, k.name
 	return cfg
 }
@@ -258,7 +271,11 @@ func (k *kit) exactlyOnce() sharesink.Config {
 // withClaimLog is exactlyOnce as on a released broker.
 func (k *kit) withClaimLog() sharesink.Config {
 	k.Helper()
-	cfg := k.exactlyOnce()
+	return k.addClaimLog(k.exactlyOnce())
+}
+
+func (k *kit) addClaimLog(cfg sharesink.Config) sharesink.Config {
+	k.Helper()
 	cfg.ClaimLog = "claims-" + k.name
 	require.NoError(k, shareconsumer.CreateClaimLog(k.ctx(), k.nc, cfg.ClaimLog, nil))
 	return cfg
@@ -367,4 +384,14 @@ func (r *running) wait() error {
 		require.Fail(r.k, "the worker does not end")
 		return nil
 	}
+}
+
+// isOutput limits a fault of Produce to output, dead letters and claims. The claim log's notes have no producer ID.
+func isOutput(r faultnet.Request) bool {
+	req, err := r.Decode()
+	if err != nil {
+		return false
+	}
+	var batch kmsg.RecordBatch
+	return batch.ReadFrom(req.(*kmsg.ProduceRequest).Topics[0].Partitions[0].Records) == nil && batch.ProducerID >= 0
 }

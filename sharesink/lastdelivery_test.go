@@ -21,19 +21,17 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// Without renewals an outage uses up one delivery for each lock duration. What happens after
-// the last one depends on OnFatal and DeadLetterTopic, and is reported.
+// Without renewals an outage uses up one delivery for each lock duration. The end of the last
+// one is reported. For a sink with neither setting, see TestSinkWithoutDeadLettersOutlastsItsLocks.
 func TestOutageWithoutRenewals(t *testing.T) {
 	for name, tt := range map[string]struct {
 		on      backend
 		letters bool
-		policy  sharesink.FatalPolicy
 	}{
-		"dead letters":             {embedded, true, sharesink.StopWorker},
-		"the worker stops":         {embedded, false, sharesink.StopWorker},
-		"the worker goes on":       {embedded, false, sharesink.RejectAndContinue},
-		"the broker knows none":    {kafka41, true, sharesink.StopWorker},
-		"the group allows no such": {kafka44, true, sharesink.StopWorker},
+		"dead letters":             {embedded, true},
+		"RetryFor":                 {embedded, false},
+		"the broker knows none":    {kafka41, true},
+		"the group allows no such": {kafka44, true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			runOn(t, tt.on, 1, func(k *kit) {
@@ -52,9 +50,11 @@ func TestOutageWithoutRenewals(t *testing.T) {
 				}
 				k.config("share.record.lock.duration.ms", fmt.Sprint(lock.Milliseconds()))
 				cfg := k.atLeastOnce()
-				cfg.OnFatal = tt.policy
 				if tt.letters {
 					cfg.DeadLetterTopic = k.letters
+				} else {
+					cfg.OnFatal, cfg.RetryFor = sharesink.RejectAndContinue, time.Minute
+					cfg.ClaimLog, cfg.KafkaMayDropRecords = "", true
 				}
 				k.produce(3)
 				d := &database{outage: time.Hour, refuse: func([]*shareconsumer.Record) error { return sharesink.Retriable(errDown) }}
@@ -65,20 +65,14 @@ func TestOutageWithoutRenewals(t *testing.T) {
 					}
 					return n
 				}
-				stops := !tt.letters && tt.policy == sharesink.StopWorker
-				k.eventually(func() bool { return told() == 3 || stops && told() > 0 }, "the last delivery is reported")
-				err := w.stop()
+				k.eventually(func() bool { return told() == 3 }, "the last delivery is reported")
+				require.NoError(k, w.stop())
 				took := time.Since(d.began)
-				if stops {
-					require.ErrorIs(k, err, errDown)
-					require.ErrorContains(k, err, fmt.Sprintf("of partition 0 of topic %q", k.in))
-					require.ErrorContains(k, err, fmt.Sprintf("not taken in %d deliveries", limit))
-				} else {
-					require.NoError(k, err)
-				}
 				for _, f := range h.of("last delivery") {
 					require.True(k, f.Fatal)
 					require.ErrorIs(k, f.Err, errDown)
+					require.ErrorContains(k, f.Err, fmt.Sprintf("of partition 0 of topic %q", k.in))
+					require.ErrorContains(k, f.Err, fmt.Sprintf("not taken in %d deliveries", limit))
 				}
 				require.Positive(k, l.Count("sink failure"))
 				require.EqualValues(k, limit, d.most)
@@ -186,6 +180,31 @@ func TestStopReportsLastDeliveriesOfUnputRecords(t *testing.T) {
 		require.NoError(k, w.stop())
 		require.Equal(k, once("", 1, 4), k.read(k.letters))
 		k.nothingLeft()
+	})
+}
+
+func TestStopPutsLastDeliveriesWhileItHasTime(t *testing.T) {
+	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
+		k.config("share.delivery.count.limit", "2")
+		var opts []shareconsumer.Opt
+		if cfg.ClaimLog != "" {
+			opts = append(opts, shareconsumer.ClaimLog(cfg.ClaimLog))
+		}
+		k.produce(1)
+		entered := make(chan struct{}, 3)
+		w := k.run(k.client(), cfg, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			if rs[0].Offset == 0 {
+				k.produce(3)
+				k.nothingDelivered(opts...) // delivers them
+			} else {
+				entered <- struct{}{}
+				time.Sleep(500 * time.Millisecond) // the bubble's clock
+			}
+			return k.mirror(ctx, tc, rs)
+		}}))
+		<-entered
+		require.NoError(k, w.stop())
+		require.Equal(k, once("out ", 0, 4), k.read(k.out))
 	})
 }
 

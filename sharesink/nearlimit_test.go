@@ -1,7 +1,6 @@
 package sharesink_test
 
 import (
-	"context"
 	"fmt"
 	"sync/atomic"
 	"testing"
@@ -11,15 +10,19 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/netclient"
-	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/sharesink"
 )
 
-func TestRetryFatalWithoutRenewals(t *testing.T) {
+func TestSinkWithoutDeadLettersOutlastsItsLocks(t *testing.T) {
 	t.Parallel()
 	t.Run("one task", func(t *testing.T) {
 		bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) { k.outlastsWithoutRenewals(cfg) })
+	})
+	t.Run("RejectAndContinue", func(t *testing.T) {
+		releasedModes(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
+			cfg.OnFatal = sharesink.RejectAndContinue
+			k.outlastsWithoutRenewals(cfg)
+		})
 	})
 	t.Run("tasks that get each other's records", func(t *testing.T) {
 		releasedModes(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
@@ -58,17 +61,22 @@ func (k *kit) outlastsWithoutRenewals(cfg sharesink.Config) {
 	require.Len(k, k.outlasts(20*time.Minute, cfg, kgo.Dialer(nw.Dial)).of("renew"), 1)
 }
 
-// Nothing can keep a record whose worker stops in its last delivery, but the rest of the batch survives.
-func TestRetryFatalRisksOneRecordAtTheDeliveryLimit(t *testing.T) {
+// Only a claim log keeps a record whose worker stops in its last delivery, but the rest of the batch survives anyway.
+func TestRestartsLoseARecordOnlyWithoutAClaimLog(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
-		cfg.RetryFatal = true
 		k.produce(10)
 		for range 4 {
 			require.NoError(k, k.failAndStop(cfg))
 		}
-		require.ErrorContains(k, k.failAndStop(cfg), fmt.Sprintf("offset 0 of partition 0 of topic %q", k.in))
+		kept := 10
+		if err := k.failAndStop(cfg); cfg.ClaimLog != "" {
+			require.NoError(k, err)
+		} else {
+			require.ErrorContains(k, err, fmt.Sprintf("offset 0 of partition 0 of topic %q", k.in))
+			kept--
+		}
 		w := k.run(k.nc, cfg, only(&task{put: k.mirror}))
-		k.eventually(func() bool { return len(k.read(k.out)) == 9 }, "the rest is mirrored")
+		k.eventually(func() bool { return len(k.read(k.out)) == kept }, "the rest is mirrored")
 		require.NoError(k, w.stop())
 	})
 }
@@ -80,25 +88,4 @@ func (c *fetchCounter) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, 
 	if key == kmsg.Fetch.Int16() {
 		c.Add(1)
 	}
-}
-
-func TestClaimLogIsNotFollowedForADiscardedRecord(t *testing.T) {
-	runOn(t, embedded, 1, func(k *kit) {
-		k.config("share.delivery.count.limit", "2")
-		cfg, nw, h, fetches := k.withClaimLog(), k.network(), new(hooks), new(fetchCounter)
-		cfg.OnFatal, cfg.Consumer = sharesink.RejectAndContinue, nil
-		noRenewals(nw)
-		k.produce(1)
-		outlastLock := func(context.Context, sharesink.TaskContext, []*shareconsumer.Record) error {
-			time.Sleep(35 * time.Second) // the bubble's clock
-			return sharesink.Retriable(errDown)
-		}
-		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h, fetches)), cfg, only(&task{put: outlastLock}))
-		time.Sleep(2 * time.Minute) // the bubble's clock
-		require.Len(k, h.of("last delivery"), 1)
-		fetches.Store(0)
-		time.Sleep(time.Minute) // the bubble's clock
-		require.Less(k, fetches.Load(), int64(10))
-		require.NoError(k, w.stop())
-	})
 }

@@ -27,7 +27,7 @@ func TestInputOfFailedOutputIsPutAgain(t *testing.T) {
 		k.produce(3)
 		h := new(hooks)
 		nw := k.network()
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		tk := &task{put: k.mirror}
 		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), k.atLeastOnce(), only(tk))
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 3 }, "all is accepted in the end")
@@ -111,7 +111,7 @@ func TestOutputOfAnEarlierPut(t *testing.T) {
 		k.produce(1)
 		nw, h := k.network(), new(hooks)
 		nw.Inject(faultnet.Fault{
-			Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.MessageTooLarge.Code, Delay: time.Second,
+			Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.MessageTooLarge.Code, Delay: time.Second,
 		})
 		refused, puts := make(chan error, 1), 0
 		tk := &task{put: func(ctx context.Context, tc sharesink.TaskContext, _ []*shareconsumer.Record) error {
@@ -140,7 +140,7 @@ func TestOutputOutageUsesUpNoDeliveries(t *testing.T) {
 	runOn(t, embedded, 1, func(k *kit) {
 		k.produce(3)
 		nw := k.network()
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Times: 8, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Times: 8, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		cfg := k.atLeastOnce()
 		cfg.MaxBackoff = 50 * time.Millisecond
 		w := k.run(k.client(kgo.Dialer(nw.Dial)), cfg, only(&task{put: k.mirror}))
@@ -158,7 +158,7 @@ func TestErrorOfTheTransactionRejectsNothing(t *testing.T) {
 			runOn(t, embedded, 1, func(k *kit) {
 				k.produce(6)
 				nw, h := k.network(), new(hooks)
-				refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+				refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 				write := func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 					errs := make(chan error, len(rs))
 					for _, r := range rs {
@@ -194,7 +194,7 @@ func TestOutputFailsBeforeTheNextPut(t *testing.T) {
 	runOn(t, embedded, 1, func(k *kit) {
 		k.produce(3)
 		nw, h := k.network(), new(hooks)
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		deliveries := int32(0)
 		tk := &task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			written := make(chan struct{}, len(rs))

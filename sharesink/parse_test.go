@@ -37,32 +37,32 @@ func TestParseConfig(t *testing.T) {
 		worker, connector map[string]string
 		want              sharesink.Config
 	}{
-		"least": {share, least, sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, RetryFatal: true}},
+		"least": {share, least, sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}}},
 		"the connector's protocol": {
 			map[string]string{"consumer.group.protocol": "consumer"},
 			with(least, "consumer.override.group.protocol", "SHARE"),
-			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, RetryFatal: true},
+			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}},
 		},
 		"the connector's settings over the worker's": {
 			with(share, "consumer.max.poll.records", "10", "consumer.fetch.min.bytes", "5", "consumer.share.acknowledgement.mode", "implicit",
 				"offset.flush.interval.ms", "100", "connector.client.config.override.policy", "All"),
 			with(least, "consumer.override.max.poll.records", "20", "share.acknowledgement.mode", "explicit", "commit.interval.ms", "200"),
 			sharesink.Config{
-				Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, RetryFatal: true, CommitInterval: 200 * time.Millisecond,
+				Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, CommitInterval: 200 * time.Millisecond,
 				Consumer: map[string]string{"max.poll.records": "20", "fetch.min.bytes": "5"},
 			},
 		},
 		"the connector's own key over its override": {
 			share, with(least, "consumer.override.share.acknowledgement.mode", "implicit", "share.acknowledgement.mode", "explicit"),
-			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, RetryFatal: true},
+			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}},
 		},
 		"a group without a name": {
 			share, map[string]string{"share.group.id": "g", "topics": "a"},
-			sharesink.Config{Group: "g", Topics: []string{"a"}, RetryFatal: true},
+			sharesink.Config{Group: "g", Topics: []string{"a"}},
 		},
 		"no tolerance": {
 			share, with(least, "errors.tolerance", "none"),
-			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, RetryFatal: true},
+			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}},
 		},
 		"no tolerance, with dead letters": {
 			share, with(least, "errors.tolerance", "none", "errors.deadletterqueue.topic.name", "dead"),
@@ -70,13 +70,17 @@ func TestParseConfig(t *testing.T) {
 		},
 		"tolerance without dead letters": {
 			share, with(least, "errors.tolerance", "all"),
-			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, OnFatal: sharesink.RejectAndContinue, RetryFor: time.Minute},
+			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, OnFatal: sharesink.RejectAndContinue},
+		},
+		"tolerance with a retry timeout": {
+			share, with(least, "errors.tolerance", "all", "errors.retry.timeout", "300000"),
+			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, OnFatal: sharesink.RejectAndContinue},
 		},
 		"what every installation of Connect has": {
 			with(share, "bootstrap.servers", "kafka:9092", "group.id", "connect-cluster", "key.converter", "JsonConverter",
 				"key.converter.schemas.enable", "false", "offset.storage.topic", "offsets", "plugin.path", "/plugins", "sasl.mechanism", "PLAIN"),
 			with(least, "connector.class", "com.example.Sink", "value.converter", "JsonConverter"),
-			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}, RetryFatal: true},
+			sharesink.Config{Name: "copy", Group: "connect-copy", Topics: []string{"a", "b"}},
 		},
 		"all": {
 			with(share, "offset.flush.interval.ms", "100", "task.shutdown.graceful.timeout.ms", "3000"),

@@ -78,10 +78,10 @@ func TestTolerantSinkThatNamesBadRecordsOutlastsAPartialOutage(t *testing.T) {
 	})
 }
 
-// TestBadRecordStopsItsPartitionUntilTheRetryTimeout has the same wait with the default window.
+// TestBadRecordStopsItsPartitionUntilRetryForHasPassed has the same wait with the default window.
 func TestBadRecordDoesNotStopItsPartitionIfPutNamesIt(t *testing.T) {
 	followedAndIgnored(t, func(s *tolerant, isFollowed bool) {
-		s.cfg.RetryFor = parsedRetryFor(s.T, "300000")
+		s.cfg.RetryFor = 5 * time.Minute
 		s.produceInBatches(400)
 		s.start(func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			for _, r := range rs {

@@ -70,7 +70,7 @@ func discardedIn(log *testkit.Log) (records []string) {
 	return records
 }
 
-// tolerant is a sink with errors.tolerance=all and no dead-letter topic.
+// tolerant is a sink with RejectAndContinue, RetryFor and no dead-letter topic.
 type tolerant struct {
 	*kit
 
@@ -212,7 +212,7 @@ func naming(errOf func(n int) error) putFunc {
 }
 
 func TestNamedRecordsAreDiscardedImmediatelyAndLogged(t *testing.T) {
-	for _, retryFor := range []time.Duration{0, time.Minute, parsedRetryFor(t, "-1")} {
+	for _, retryFor := range []time.Duration{0, time.Minute} {
 		t.Run(fmt.Sprint("RetryFor ", retryFor), func(t *testing.T) {
 			eachTolerant(t, 2, func(s *tolerant) {
 				s.cfg.RetryFor = retryFor
@@ -245,9 +245,14 @@ func TestDeadLettersAreNotLoggedAsDiscarded(t *testing.T) {
 func TestRetryForYieldsToStopWorker(t *testing.T) {
 	eachTolerant(t, 1, func(s *tolerant) {
 		s.cfg.OnFatal = sharesink.StopWorker
-		s.produce(5)
-		s.start(refuseAll(errDown).put)
-		require.ErrorIs(s, s.worker.wait(), errDown)
+		s.produce(10)
+		s.start((&bulkStore{isPoison: between(3, 4)}).write)
+		for range 10 {
+			time.Sleep(30 * time.Second) // the bubble's clock
+			s.produce(1)
+		}
+		s.requireAfter(30*time.Second, 10, 0)
+		require.NoError(s, s.worker.stop())
 	})
 }
 

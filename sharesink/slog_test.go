@@ -36,10 +36,8 @@ func slogOf(t *testing.T, scenario func(*kit)) string {
 // retryFatalError runs a sink whose Put fails for half a minute.
 func (k *kit) retryFatalError(opts ...kgo.Opt) {
 	k.Helper()
-	cfg := k.atLeastOnce()
-	cfg.RetryFatal = true
 	k.produce(1)
-	w := k.run(k.client(opts...), cfg, only(refuseAll(errDown)))
+	w := k.run(k.client(opts...), k.atLeastOnce(), only(refuseAll(errDown)))
 	time.Sleep(30 * time.Second) // the bubble's clock
 	require.NoError(k, w.stop())
 }
@@ -78,7 +76,8 @@ func TestWaitsForKafkaGoToSlogWithoutALogger(t *testing.T) {
 		err    *kerr.Error
 		want   string
 	}{
-		"output at least once": {(*kit).atLeastOnce, kmsg.Produce, kerr.NotEnoughReplicas, "sharesink: still waiting for records to be written"},
+		"the claim log":        {(*kit).atLeastOnce, kmsg.Produce, kerr.NotEnoughReplicas, "ktxn: still waiting for a write to the claim log"},
+		"output at least once": {(*kit).withoutClaimLog, kmsg.Produce, kerr.NotEnoughReplicas, "sharesink: still waiting for records to be written"},
 		"output exactly once":  {(*kit).exactlyOnce, kmsg.Produce, kerr.NotEnoughReplicas, "ktxn: still waiting for records to be written"},
 		"the group":            {(*kit).atLeastOnce, kmsg.ShareGroupHeartbeat, kerr.CoordinatorLoadInProgress, "ktxn: still waiting for"},
 		"the session":          {(*kit).exactlyOnce, kmsg.InitProducerID, kerr.CoordinatorLoadInProgress, "ktxn: still waiting for a request"},

@@ -149,7 +149,7 @@ func TestStuckPutIsLeftBehind(t *testing.T) {
 			require.ErrorIs(k, <-late, txnsession.ErrClosed, "what it produces now is in no transaction")
 		}
 		second := new(task)
-		w2 := k.run(k.nc, k.atLeastOnce(), only(second))
+		w2 := k.run(k.nc, cfg, only(second))
 		k.eventually(func() bool { return second.count() == 1 }, "another worker gets the record")
 		require.NoError(k, w2.stop())
 	})
@@ -181,11 +181,17 @@ func TestErrorsOfStartAndStop(t *testing.T) {
 		require.Zero(k, tk.stopped, "what was not started is not stopped")
 		require.Len(k, h.of("start"), 1)
 
-		tk = &task{stop: func(context.Context) error { return cause }}
-		require.ErrorIs(k, k.run(k.nc, k.atLeastOnce(), only(tk)).stop(), cause)
+		starting := make(chan struct{}, 1)
+		stopOnceStarting := func(tk *task) error {
+			w := k.run(k.nc, k.atLeastOnce(), only(tk))
+			<-starting
+			return w.stop()
+		}
+		start := func(context.Context) error { starting <- struct{}{}; return nil }
+		require.ErrorIs(k, stopOnceStarting(&task{start: start, stop: func(context.Context) error { return cause }}), cause)
 
-		tk = &task{start: func(ctx context.Context) error { <-ctx.Done(); return context.Cause(ctx) }}
-		require.NoError(k, k.run(k.nc, k.atLeastOnce(), only(tk)).stop(), "a start that was told to end")
+		start = func(ctx context.Context) error { starting <- struct{}{}; <-ctx.Done(); return context.Cause(ctx) }
+		require.NoError(k, stopOnceStarting(&task{start: start}), "a start that was told to end")
 	})
 }
 

@@ -64,13 +64,10 @@ func invoiceFor(order *shareconsumer.Record) (*kgo.Record, error) {
 func TestSinkWritesInvoicesAndDeadLetters(t *testing.T) {
 	t.Parallel()
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
-		e.StartAtEarliest("invoices")
 		session := e.Initialized("orders-0")
 		e.Begin(session, "aborted")
 		require.NoError(t, session.Abort(t.Context()))
 		e.Write("tea", "garbage", "cake")
-		require.ErrorIs(t, runSink(e.Within(10*time.Second), e.Client), shareconsumer.ErrTransactionalAcksUnsupported)
-		e.SetUpShareGroup("invoices")
 		require.NoError(t, runSink(e.Within(10*time.Second), e.Client))
 		e.RequireCommitted("invoices", "tea", "cake")
 		e.RequireCommitted("orders-unreadable", "garbage")

@@ -67,6 +67,35 @@ func TestRestartsSpareRecordsNearTheDeliveryLimit(t *testing.T) {
 	})
 }
 
+// The last delivery of record 0 arrives from a slow broker during the call of record 1, which lasts until the loop is
+// stopping. A concurrent loop has polled record 0 by then. For a serial one, it still waits in the consumer.
+func TestStoppingLoopTriesALastDelivery(t *testing.T) {
+	serialAndConcurrent(t, []setup{withClaims.onThreeBrokers()}, 2, func(k *kit, concurrency txnloop.Opt) {
+		k.config(map[string]string{"share.delivery.count.limit": "2"})
+		for i := range int32(2) {
+			require.NoError(k, k.embedded.MoveLeader(k.in, i, i))
+		}
+		k.produce(1)
+		k.deliver(1)
+		k.produce(1)
+		p := k.process()
+		slow := p.net.Inject(faultnet.Fault{Key: int16(kmsg.ShareFetch), Node: 0, Action: faultnet.Delay, Delay: 3 * time.Second})
+		var isRunning atomic.Bool
+		stopping := make(chan struct{})
+		p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			isRunning.Store(true)
+			<-stopping
+			return k.mirror(ctx, tx, recs)
+		}, concurrency)
+		k.eventually("a call is running", isRunning.Load)
+		k.pass(5 * time.Second)
+		time.AfterFunc(200*time.Millisecond, func() { close(stopping) })
+		require.NoError(k, p.stop())
+		require.Equal(k, 1, slow.Hits())
+		require.Equal(k, []int{1, 0}, k.read(k.out))
+	})
+}
+
 // crashAt runs a process until it dies at a number.
 func (k *kit) crashAt(p *process, fatal int, opts ...txnloop.Opt) {
 	k.Helper()

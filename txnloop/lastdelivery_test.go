@@ -145,9 +145,9 @@ func TestCheckpointDoesNotPreventTheDeadLettersOfLastDeliveries(t *testing.T) {
 	})
 }
 
-// While the loop cannot read the claim log, a checkpoint has passed the archived records. It cannot
-// tell which of them is committed.
-func TestLastDeliveriesThatTheClaimLogHasForgottenAreReported(t *testing.T) {
+// While the loop cannot read the claim log, another member trims it. The checkpoint still shows which of the
+// archived records is committed.
+func TestLastDeliveriesAreDeadLetteredOnceDespiteAMissedTrim(t *testing.T) {
 	on(t, []setup{withClaims}, 1, func(k *kit) {
 		stalled, p := k.stalledMember(), k.inLastDelivery()
 		p.net.DownAll()
@@ -158,7 +158,7 @@ func TestLastDeliveriesThatTheClaimLogHasForgottenAreReported(t *testing.T) {
 		require.ErrorContains(k, p.awaitFailure("last delivery").Err, "offsets 0-2 of partition 0")
 		require.NoError(k, p.stop())
 		require.Equal(k, []int{1}, k.read(k.out))
-		require.Empty(k, k.read(k.letters))
+		require.Equal(k, []int{0, 2}, k.read(k.letters))
 	})
 }
 

@@ -168,23 +168,6 @@ func TestRunEndsWhenItsNetclientIsClosed(t *testing.T) {
 	})
 }
 
-func TestShareGroupMustBeSetUp(t *testing.T) {
-	on(t, []setup{withClaims, kafkaShare}, 1, func(k *kit) {
-		k.group += "-new"
-		k.produce(3)
-		for setting, value := range map[string]string{"share.auto.offset.reset": "earliest", "share.isolation.level": "read_uncommitted"} {
-			err := k.run(k.mirror).wait()
-			require.ErrorIs(k, err, txnloop.ErrGroupNotSetUp)
-			require.Regexp(k, "SetGroupConfig.*"+setting, err)
-			k.config(map[string]string{setting: value})
-		}
-		err := k.process().run(txnloop.ShareGroup(k.group, []string{k.in}), k.mirror).wait()
-		require.ErrorContains(k, err, "CreateClaimLog")
-		k.run(k.mirror)
-		k.finished()
-	})
-}
-
 func TestMissingTopicsAreNamed(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		require.ErrorContains(k, k.run(k.mirror, txnloop.DeadLetters("no-letters")).wait(), "no-letters")
@@ -306,4 +289,27 @@ func TestBrokerThatCannotFenceOffsetsIsRejected(t *testing.T) {
 	l, err := txnloop.New(k.Client(), txnloop.ConsumerGroup("g", []string{k.Topic}), new(kit).mirror)
 	require.NoError(t, err)
 	require.ErrorContains(t, l.Run(k.Within(10*time.Second)), "Kafka 2.5")
+}
+
+func TestNewShareGroupNeedsNoSetUp(t *testing.T) {
+	on(t, []setup{withClaims, kafkaShare}, 1, func(k *kit) {
+		k.group += "-new"
+		k.produce(3)
+		k.produceInTransaction(2, kgo.TryAbort)
+		k.produce(1)
+		k.process().run(txnloop.ShareGroup(k.group, []string{k.in}, shareconsumer.ClaimLog("claims-"+k.group)), k.mirror)
+		k.finished()
+	})
+}
+
+func TestShareGroupWithProgressMustChooseItsStart(t *testing.T) {
+	on(t, []setup{withClaims, kafkaShare}, 1, func(k *kit) {
+		k.group += "-old"
+		k.produce(3)
+		k.moveGroupTo(0)
+		require.ErrorIs(k, k.run(k.mirror).wait(), txnloop.ErrGroupNotSetUp)
+		k.config(map[string]string{"share.auto.offset.reset": "latest"})
+		k.run(k.mirror)
+		k.finished()
+	})
 }

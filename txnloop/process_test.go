@@ -89,7 +89,16 @@ func (p *process) wait() error {
 }
 
 func (p *process) inject(key kmsg.Key, a faultnet.Action, times int, code int16) *faultnet.Injection {
-	return p.net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Action: a, Times: times, Code: code})
+	return p.net.Inject(faultnet.Fault{Key: int16(key), Node: faultnet.Any, Action: a, Times: times, Code: code, Match: sparesClaimLogNotes})
+}
+
+// sparesClaimLogNotes limits a fault of Produce to transactions. A member's first write is its baseline.
+func sparesClaimLogNotes(r faultnet.Request) bool {
+	if r.Key != int16(kmsg.Produce) {
+		return true
+	}
+	req, err := r.Decode()
+	return err == nil && req.(*kmsg.ProduceRequest).TransactionID != nil
 }
 
 // said returns the warnings that contain text.

@@ -150,6 +150,7 @@ func TestBlockedRequestsAreReported(t *testing.T) {
 				if c.code != nil {
 					fault.Action, fault.Code, fault.Delay = faultnet.Answer, c.code.Code, 50*time.Millisecond
 				}
+				fault.Match = sparesClaimLogNotes
 				blocked := p.net.Inject(fault)
 				p.run(k.source(), k.mirror)
 				require.NoError(k, blocked.WaitHits(k.Context(), 1))

@@ -50,7 +50,7 @@ func TestCheckListsTheFeatures(t *testing.T) {
 	require.Contains(t, old.check(t, exitFound, "--group", "g", "--share").with(check.Missing), "share groups with a claim log")
 
 	all := embeddedHangKit(t, txntest.KIP939(), txntest.KIP1309(), txntest.KIP1289(txntest.LocksHeld))
-	results := all.check(t, exitFound, "--group", "g", "--share")
+	results := all.check(t, exitOK, "--group", "g", "--share")
 	require.Empty(t, results.with(check.Unsupported))
 	require.Equal(t, check.OK, results["claim log ktxn-claims"].Status)
 }
@@ -75,7 +75,8 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 	loop := []string{"--group", "g", "--topic", "in", "--output-topic", "out", "--share"}
 	before := k.fake.Requests(int16(kmsg.FindCoordinator))
 	results := k.check(t, exitFound, append(loop, "--dead-letter-topic", "typo")...)
-	require.ElementsMatch(t, []string{"topic typo", "share.auto.offset.reset", "share.isolation.level", "claim log ktxn-claims"}, results.with(check.Missing))
+	require.Equal(t, []string{"topic typo"}, results.with(check.Missing))
+	require.Subset(t, results.with(check.Unverified), []string{"share.auto.offset.reset", "share.isolation.level", "claim log ktxn-claims"})
 	require.Equal(t, "kafka-configs.sh --bootstrap-server "+strings.Join(k.seeds, ",")+" --alter --group g --add-config share.isolation.level=read_committed", results["share.isolation.level"].Command)
 	require.Equal(t, before, k.fake.Requests(int16(kmsg.FindCoordinator)))
 	require.Zero(t, k.fake.Requests(int16(kmsg.InitProducerID)))
@@ -83,6 +84,10 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 	nc, err := k.fake.NewClient()
 	require.NoError(t, err)
 	defer nc.Close()
+	_, err = kadm.NewClient(nc.KgoClient()).AlterShareGroupOffsets(t.Context(), "g", kadm.Offsets{"in": {0: {}}})
+	require.NoError(t, err)
+	require.Equal(t, []string{"share.auto.offset.reset", "claim log ktxn-claims"}, k.check(t, exitFound, loop...).with(check.Missing), "the group has progress")
+
 	require.NoError(t, shareconsumer.SetGroupConfig(t.Context(), nc, "g", map[string]string{"share.auto.offset.reset": "latest", "share.isolation.level": "read_committed"}))
 	invocation{}.expect(t, exitOK, strings.Fields(results["claim log ktxn-claims"].Command)[1:]...)
 	require.Contains(t, k.check(t, exitOK, append(loop, "--dead-letter-topic", "letters")...).with(check.Warning), "max.message.bytes of letters")

@@ -94,7 +94,7 @@ type passedChoice struct {
 func (a *app) claimsSkipCommand() *cobra.Command {
 	return a.passedCommand(passedChoice{
 		verb:  "skip",
-		short: "Confirm that a share group's offsets were moved forward on purpose",
+		short: "Confirm that a share group's offsets were moved forward",
 		long: `Record that no member may deliver a record below the group's start offsets in
 TOPIC, or in the given partitions of it. That includes the records that Kafka has
 dropped. Stop the members and move the group's offsets first.`,
@@ -106,7 +106,7 @@ dropped. Stop the members and move the group's offsets first.`,
 func (a *app) claimsRecoverCommand() *cobra.Command {
 	return a.passedCommand(passedChoice{
 		verb:  "recover",
-		short: "Have a share group deliver the unfinished records that it has passed",
+		short: "Have a share group deliver the records that it has passed",
 		long: `Record that nobody has meant to skip the unfinished records below the group's
 start offsets in TOPIC, or in the given partitions of it. The members then start
 again, and process those records or dead-letter them.`,

@@ -59,7 +59,7 @@ func TestSuccessorOfAKilledWorkerBillsAgainOnlyWhatWasNotSaved(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 				db := store(t.TempDir())
-				e.SetUpShareGroup("shared-billing") // or the fault would hit the write that creates the claim log
+				require.NoError(t, worker(db, "first")(e.Within(5*time.Second), e.Client)) // or the fault would hit the group's set-up
 				e.Write("tea")
 				e.KillAt(e.Cluster.Inject(c.killed), worker(db, "biller"))
 				requirePending(t, db, c.saved)
@@ -82,16 +82,14 @@ func TestSuccessorOfAKilledWorkerBillsAgainOnlyWhatWasNotSaved(t *testing.T) {
 	}
 }
 
-// docs/recipes/share-hand-off.md advises leaving the workers running while the store is down.
-func TestRestartsDuringAnOutageDropOrdersAtTheDeliveryLimit(t *testing.T) {
+func TestRestartsDuringAnOutageLoseNoOrder(t *testing.T) {
 	for name, c := range map[string]struct {
 		restarts int
 		limit    string // empty for Kafka's default of 5
-		billed   []string
 	}{
-		"left running":            {billed: []string{"tea"}},
+		"left running":            {},
 		"five restarts":           {restarts: 5},
-		"five restarts, limit 10": {restarts: 5, limit: "10", billed: []string{"tea"}},
+		"five restarts, limit 10": {restarts: 5, limit: "10"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
@@ -108,7 +106,7 @@ func TestRestartsDuringAnOutageDropOrdersAtTheDeliveryLimit(t *testing.T) {
 				require.NoError(t, run(e.Within(2*time.Minute), e.Client))
 				commitSaved(t.Context(), newCommitter(e), db)
 				e.RequireOpen()
-				e.RequireCommitted("bills", c.billed...)
+				e.RequireCommitted("bills", "tea")
 			})
 		})
 	}

@@ -102,6 +102,11 @@ func (d *deliveries[R]) stopKeeping(calls []*Call[R], res *Result[R]) {
 	}
 }
 
+// isUntriedLast reports whether r is in its last delivery, and still waits for its solo call.
+func (d *deliveries[R]) isUntriedLast(r *Record[R]) bool {
+	return slices.Contains(d.nearLimit, redelivery[R]{r, Last})
+}
+
 // beginSolo makes c the solo call. Its record no longer waits for one.
 func (d *deliveries[R]) beginSolo(c *Call[R]) {
 	d.nearLimit = slices.DeleteFunc(d.nearLimit, func(n redelivery[R]) bool { return n.record == c.records[0] })

@@ -9,6 +9,8 @@ import (
 type shutdown struct {
 	isActive bool
 	stuckAt  time.Time // when the calls that are still running count as stuck
+	// lastChanceUntil is when the shutdown stops starting calls of last deliveries: see isLastChance. It is zero if it starts none.
+	lastChanceUntil time.Time
 	// hasFailedTxn means that a commit has failed during the shutdown, or that a transaction's failure has caused it. Offsets
 	// are then no longer committed without calls.
 	hasFailedTxn     bool
@@ -16,16 +18,20 @@ type shutdown struct {
 	hasExited        bool
 }
 
-func (sd *shutdown) begin(stuckAt time.Time) {
+func (sd *shutdown) begin(now time.Time, stopTimeout time.Duration) {
 	sd.isActive = true
-	sd.stuckAt = stuckAt
+	sd.stuckAt = now.Add(stopTimeout + StuckAfter)
+	sd.lastChanceUntil = now.Add(stopTimeout / 2)
 }
 
 // noteFailedCommit records the failure of a commit, which matters only during the shutdown.
 func (sd *shutdown) noteFailedCommit() { sd.hasFailedTxn = sd.isActive }
 
 // noteBrokenDestination records that a transaction has failed in a way that ends the loop.
-func (sd *shutdown) noteBrokenDestination() { sd.hasFailedTxn = true }
+func (sd *shutdown) noteBrokenDestination() {
+	sd.hasFailedTxn = true
+	sd.lastChanceUntil = time.Time{}
+}
 
 func (sd *shutdown) noteSourceDrained() { sd.hasDrainedSource = true }
 
@@ -38,7 +44,7 @@ func (s *Scheduler[R]) stop() {
 	}
 	s.tidy()
 	s.startDrain(s.partitions, min(drainTime, s.cfg.StopTimeout/2))
-	s.shutdown.begin(s.clock.now.Add(s.cfg.StopTimeout + StuckAfter))
+	s.shutdown.begin(s.clock.now, s.cfg.StopTimeout)
 	if s.policy.refreshesOffsetsAtStop() {
 		s.refresh.setPending(true)
 	}

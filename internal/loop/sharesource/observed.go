@@ -38,7 +38,7 @@ type backlogLookups struct {
 // Unfetched returns the offsets in each assigned partition that the group has yet to finish.
 //
 // It returns nothing while the member keeps polling, since the member then gets the oldest available records
-// itself. A healthy member thus never queries the lag, for which the coordinator contacts every leader.
+// itself. That spares a healthy member the query of the lag, for which the coordinator contacts every leader.
 //
 // Brokers store a partition's start offset late, so it may point to a record that was finished long ago.
 // The backlog is therefore taken to be the last offsets, as many as the lag. The ends are read after the

@@ -83,7 +83,9 @@ func (s *Source) Close() {
 // instead of returning them.
 func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched[*Record], error) {
 	if f.Drain {
-		return scheduler.Fetched[*Record]{Batches: batchesOf(recordsOf(door.Of(s.consumer).Drain(ctx)))}, nil
+		locked := door.Of(s.consumer).Drain(ctx)
+		s.learnDeliveryLimit(ctx, locked)
+		return scheduler.Fetched[*Record]{Batches: s.byDelivery(locked)}, nil
 	}
 	hadPolled := s.hasPolled.Swap(true)
 	if !hadPolled {

@@ -3,9 +3,12 @@ package claimlog
 import (
 	"context"
 	"errors"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
 // write appends a record outside of any transaction. It retries until ctx is done, unless the error needs a person.
@@ -16,17 +19,30 @@ func (l *Log) write(ctx context.Context, value []byte) error {
 		return err
 	}
 	return l.atLeader(ctx, "writing", func(int32) (isRetried bool, err error) {
-		// Not ProduceSync, which ignores ctx while a request is in flight.
-		written := make(chan error, 1)
-		w.Produce(ctx, &kgo.Record{Value: value}, func(_ *kgo.Record, err error) { written <- err })
-		select {
-		case err = <-written:
-		case <-ctx.Done():
-			return false, context.Cause(ctx)
-		}
-		err = l.tc.RetryLogin(err)
-		return isTransient(err), err
+		err = l.tc.RetryLogin(l.produce(ctx, w, value))
+		return isTransient(err) && ctx.Err() == nil, err
 	})
+}
+
+var errUnacknowledged = errors.New("the brokers have not acknowledged it; check the leader and the in-sync replicas of the claim log")
+
+// produce is ProduceSync, which ignores ctx while a request is in flight. It logs a long wait, because kgo retries
+// forever and says nothing.
+func (l *Log) produce(ctx context.Context, w *kgo.Client, value []byte) error {
+	written := make(chan error, 1)
+	w.Produce(ctx, &kgo.Record{Value: value}, func(_ *kgo.Record, err error) { written <- err })
+	waiting := transport.NewWaitLog(l.tc.Logger(), "a write to the claim log")
+	for {
+		select {
+		case err := <-written:
+			waiting.Over()
+			return err
+		case <-time.After(transport.LongWait):
+			waiting.Failed(errUnacknowledged, "topic", l.topic)
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
 }
 
 // writeAndRead is write, and then reads the record back into the view.

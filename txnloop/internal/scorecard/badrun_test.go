@@ -92,10 +92,7 @@ func (r *badRun) newReader() (run func(context.Context) error) {
 		require.NoError(t, shareconsumer.SetGroupConfig(t.Context(), nc, groupName, settings))
 	}
 	if r.isSink() {
-		cfg, err := sharesink.ParseConfig(map[string]string{"consumer.group.protocol": "share"},
-			map[string]string{"name": "db", "topics": inputTopic, "errors.tolerance": "all"})
-		require.NoError(t, err)
-		cfg.Group = groupName
+		cfg := sharesink.Config{Group: groupName, Topics: topics, OnFatal: sharesink.RejectAndContinue, RetryFor: time.Minute}
 		worker, err := sharesink.New(nc, cfg, func() sharesink.Task { return r })
 		require.NoError(t, err)
 		return worker.Run

@@ -43,8 +43,8 @@
 // TestBadRecords has workloads of its own, in testdata/badrecords.txt. For 30 s, 100 records a second arrive in one
 // partition. One is bad, or 1%, or a run of 200 with the same key, and each fails with a plain error. In half of the
 // workloads, the database is also down for three minutes, from when the broker's window has filled. They run on loops of both
-// kinds of group, and on two sinks with errors.tolerance=all whose Put cannot be repeated: sink-unique fails on a
-// primary key, and sink-append stores a duplicate. All settings are the defaults.
+// kinds of group, and on two sinks with a RetryFor of a minute whose Put cannot be repeated: sink-unique fails on a
+// primary key, and sink-append stores a duplicate. All other settings are the defaults.
 //
 //   - seconds is the time until all good records are written.
 //   - bad-dropped is how many bad records were dead-lettered or discarded.

@@ -81,6 +81,7 @@ type checker struct {
 	brokers        []int32
 	mayLoseMarkers bool
 	hasShareAcks   bool
+	isGroupListed  bool
 }
 
 // Run checks the cluster and the loop, with the permissions of nc's principal.

@@ -72,6 +72,7 @@ func (c *checker) checkGroupType(ctx context.Context) {
 			if g.Group != c.Group {
 				continue
 			}
+			c.isGroupListed = true
 			switch kind := strings.ToLower(g.GroupType); {
 			case kind == "share" && !c.Share:
 				c.add(name, Missing, "it is a share group", "use another name, or add --share")
@@ -158,6 +159,9 @@ func (c *checker) checkShareSettings(ctx context.Context) {
 
 // hasProgress reports whether the share group is known to have progress. Other checks report why it cannot be read.
 func (c *checker) hasProgress(ctx context.Context) bool {
+	if !c.isGroupListed { // looking for its coordinator would create __consumer_offsets on a new cluster
+		return false
+	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	hasProgress, _ := query.ShareGroupHasProgress(ctx, c.tc, c.Group)

@@ -9,20 +9,20 @@ import (
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
-// retriesFatal reports whether RetryFatal applies.
+// keepsFailedBatches reports whether the worker retries a failed batch for as long as it fails.
 //
-// Under errors.tolerance=none, a Connect task stops and reads the same offsets after its restart. A worker
-// cannot do that. If it released the batch and stopped, its supervisor would restart it, and the group
-// would drop the batch after five deliveries. Only a running worker can keep a delivery from ending.
-func (c Config) retriesFatal() bool {
-	return c.RetryFatal && c.OnFatal == StopWorker && c.DeadLetterTopic == ""
-}
+// KIP-1302 rejects the batch instead. A database that refuses connections fails a batch in a millisecond, so an
+// outage of seconds would discard the whole backlog. A Connect task stops, and reads the same offsets after its
+// restart. A worker cannot do that either. If it released the batch and stopped, its supervisor would restart it, and
+// each restart would use one of the batch's five deliveries. Only a running worker can keep a delivery from ending.
+func (c Config) keepsFailedBatches() bool { return c.DeadLetterTopic == "" && !c.searchesForPoison() }
 
-// retryRejected turns the rejections of a verdict into retries if RetryFatal or RetryFor applies to them.
+// retryRejected turns the rejections of a verdict into retries, unless they have a dead-letter topic to go to, or the
+// task has named them and the user lets the worker discard such records.
 func (r *runner) retryRejected(op string, v verdict) verdict {
-	isKept := r.cfg.retriesFatal() && len(v.reject) > 0
-	isSearched := r.cfg.searchesForPoison() && v.isFatal // records that RecordErrors names need no search
-	if !isKept && !isSearched {
+	hasDeadLetters := r.cfg.DeadLetterTopic != ""
+	mayDiscard := !v.isFatal && r.cfg.OnFatal == RejectAndContinue
+	if len(v.reject) == 0 || hasDeadLetters || mayDiscard {
 		return v
 	}
 	recs := member.RecordsOf(v.reject)
@@ -50,7 +50,7 @@ func (r *runner) logFatalRetry(op string, recs []*shareconsumer.Record, err erro
 		keyvals = append(keyvals, "stack", string(stack))
 	}
 	advice := "fix the cause or set a dead-letter topic"
-	if r.cfg.searchesForPoison() && !r.cfg.searchesForever() {
+	if r.cfg.searchesForPoison() {
 		advice = "it discards those that keep failing while others succeed"
 	}
 	r.w.log.Log(kgo.LogLevelError, "sink is retrying records after a fatal error; "+advice+"; each restart counts toward their delivery limit", keyvals...)

@@ -41,7 +41,7 @@ func (k *kit) failFor(outage time.Duration, fail putFunc) putFunc {
 	}
 }
 
-func TestRetryFatalKeepsRecordsAfterEachKindOfError(t *testing.T) {
+func TestDefaultSinkKeepsRecordsAfterEachKindOfError(t *testing.T) {
 	for name, fail := range map[string]putFunc{
 		"plain":     refuseAll(errDown).put,
 		"retriable": refuseAll(sharesink.Retriable(errDown)).put,
@@ -63,7 +63,7 @@ func TestRetryFatalKeepsRecordsAfterEachKindOfError(t *testing.T) {
 				bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 					k.config("share.record.lock.duration.ms", "3000")
 					k.config("share.delivery.count.limit", "2")
-					cfg.RetryFatal, cfg.MaxBackoff = true, 2*time.Second
+					cfg.MaxBackoff = 2 * time.Second
 					k.produce(20)
 					h, l, write := new(hooks), new(testkit.Log), k.failFor(7*time.Second, fail)
 					var tk sharesink.Task = &task{put: write}
@@ -93,7 +93,7 @@ func TestRetryFatalKeepsRecordsAfterEachKindOfError(t *testing.T) {
 // outlasts asserts that all records are mirrored after an outage.
 func (k *kit) outlasts(outage time.Duration, cfg sharesink.Config, opts ...kgo.Opt) *hooks {
 	k.Helper()
-	cfg.RetryFatal, cfg.TransactionTimeout = true, time.Minute // not the short lock duration
+	cfg.TransactionTimeout = time.Minute // not the short lock duration
 	k.produce(10)
 	var recovered atomic.Bool
 	h, write := new(hooks), k.failFor(outage, refuseAll(errDown).put)
@@ -118,7 +118,7 @@ func (k *kit) outlasts(outage time.Duration, cfg sharesink.Config, opts ...kgo.O
 	return h
 }
 
-func TestRetryFatalOutlastsTheDeliveryLimit(t *testing.T) {
+func TestDefaultSinkOutlastsTheDeliveryLimit(t *testing.T) {
 	releasedModes(t, []backend{kafka44}, func(k *kit, cfg sharesink.Config) {
 		k.config("share.record.lock.duration.ms", "3000")
 		k.config("share.delivery.count.limit", "2")
@@ -126,9 +126,8 @@ func TestRetryFatalOutlastsTheDeliveryLimit(t *testing.T) {
 	})
 }
 
-func TestRetryFatalAcceptsTheRestOfABatch(t *testing.T) {
+func TestDefaultSinkAcceptsTheRestOfABatch(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
-		cfg.RetryFatal = true
 		k.produce(5)
 		w := k.run(k.nc, cfg, only(&task{put: k.mirrorBut(func(value string) bool { return value == "0" })}))
 		k.eventually(func() bool { return len(k.read(k.out)) == 4 }, "the rest is mirrored")
@@ -140,20 +139,28 @@ func TestRetryFatalAcceptsTheRestOfABatch(t *testing.T) {
 	})
 }
 
-// A program may set these fields after ParseConfig.
-func TestRetryFatalYieldsToOtherSettings(t *testing.T) {
-	runOn(t, embedded, 1, func(k *kit) {
-		letters, continues := k.atLeastOnce(), k.atLeastOnce()
-		letters.DeadLetterTopic, continues.OnFatal = k.letters, sharesink.RejectAndContinue
-		for _, cfg := range []sharesink.Config{letters, continues} {
-			cfg.RetryFatal = true
-			k.produce(1)
-			h := new(hooks)
-			w := k.run(k.client(netclient.WithHooks(h)), cfg, only(&task{put: k.mirrorBut(func(string) bool { return true })}))
-			k.eventually(func() bool { _, rejected, _ := h.sum(); return rejected == 1 }, "it is rejected")
-			require.NoError(k, w.stop())
-		}
-	})
+func TestRejectAndContinueDiscardsNoRecordThatTheTaskHasNotNamed(t *testing.T) {
+	for name, fail := range map[string]putFunc{
+		"plain":                     refuseAll(errDown).put,
+		"panic":                     func(context.Context, sharesink.TaskContext, []*shareconsumer.Record) error { panic(errDown) },
+		"a record of another batch": refuseAll(sharesink.RecordErrors{&shareconsumer.Record{Record: &kgo.Record{Topic: "t"}}: errPoison}).put,
+		"too large": func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			tc.Produce(ctx, &kgo.Record{Topic: rs[0].Topic, Value: make([]byte, 1<<20)}, nil)
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			eachTolerant(t, 1, func(s *tolerant) {
+				s.cfg.RetryFor = 0
+				s.produce(20)
+				s.start(s.failFor(20*time.Second, fail))
+				s.requireAfter(time.Minute, 20, 0)
+				s.stop()
+				require.Equal(s, once("out ", 0, 20), s.read(s.out))
+				require.Equal(s, 1, s.log.Count(retryingFatal))
+			})
+		})
+	}
 }
 
 // failAndStop runs a worker until several Puts have failed, and returns the error of Run.
@@ -166,9 +173,8 @@ func (k *kit) failAndStop(cfg sharesink.Config) error {
 	return w.stop()
 }
 
-func TestRetryFatalReleasesRecordsAtAStop(t *testing.T) {
+func TestDefaultSinkReleasesRecordsAtAStop(t *testing.T) {
 	releasedModes(t, []backend{embedded, kafka44}, func(k *kit, cfg sharesink.Config) {
-		cfg.RetryFatal = true
 		k.produce(10)
 		require.NoError(k, k.failAndStop(cfg))
 		w := k.run(k.nc, cfg, only(&task{put: k.mirror}))
