@@ -221,14 +221,6 @@ func TestUnacknowledgedRecordIsReported(t *testing.T) {
 
 func TestMarkWithoutEffectIsReported(t *testing.T) {
 	runPrograms(t, map[string]func(*program){
-		"release in a transaction": func(p *program) {
-			a, b := p.receive()
-			p.begin(a, b)
-			p.c.MarkAcks(kgo.AckRelease, a, b)
-			p.commit()
-			p.pollInVain(time.Minute)
-			p.logged(saysStaged)
-		},
 		"reject in a transaction, with OnAcks": func(p *program) {
 			a, b := p.receive(shareconsumer.OnAcks(func(shareconsumer.AckResults) {}))
 			p.begin(a, b)
@@ -305,21 +297,6 @@ func TestMarkWithoutEffectIsReported(t *testing.T) {
 			p.poll(p.c, 2)
 			p.logged()
 		},
-	})
-}
-
-func TestReleaseOfAStagedRecordWithoutItsLockIsReported(t *testing.T) {
-	on(t, testkit.Embedded, func(k *kit) {
-		p := newProgram(k, true)
-		a, b := p.receive()
-		p.begin(a, b)
-		cut := p.cut(kmsg.ShareFetch, -1)
-		p.pollInVain(time.Second)
-		cut.Remove()
-		a.Ack(kgo.AckRelease)
-		p.commit()
-		p.logged("connection to a broker lost", saysStaged)
-		require.Empty(p, p.said.Lines("will be redelivered"))
 	})
 }
 

@@ -23,8 +23,15 @@ import (
 // to match a broken connection or the KIP's corner case 1, 6, 12 or 13. There are no duplicates if the
 // cluster keeps staged records locked until the transaction ends, which only txntest does.
 
-// Flush is the pre-commit check, run before the session sends EndTxn. It prevents this
-// sequence, in which records are processed twice:
+// Flush is the pre-commit check, run before the session sends EndTxn.
+func (st stager) Flush(ctx context.Context) error {
+	if err := st.checkLocks(ctx); err != nil {
+		return err
+	}
+	return st.checkReleases()
+}
+
+// checkLocks prevents this sequence, in which records are processed twice:
 //
 //  1. The transaction stages records.
 //  2. Their locks expire, or their leader moves, or the connection to it breaks. The broker
@@ -32,9 +39,9 @@ import (
 //  3. The transaction commits. Under KIP-1289 v1 this succeeds: the coordinator does not know
 //     that the acknowledgements are void.
 //
-// Flush returns an error if step 2 has happened. Some clusters hold staged records until
+// It returns an error if step 2 has happened. Some clusters hold staged records until
 // their transaction ends; on those, the leader only has to be alive.
-func (st stager) Flush(ctx context.Context) error {
+func (st stager) checkLocks(ctx context.Context) error {
 	nodes, err := st.lostRecords()
 	if err == nil {
 		silent, silentErr := st.confirmSessions(ctx)

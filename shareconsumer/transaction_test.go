@@ -178,7 +178,7 @@ func TestTransactionTakesOnlyAcceptAndReject(t *testing.T) {
 		other := k.session("other-" + k.group)
 		require.NoError(k, other.Begin(k.Ctx()))
 		require.ErrorIs(k, c.AcknowledgeTransactionally(k.Ctx(), other, shareconsumer.Accept(recs...)...), shareconsumer.ErrNotHeld)
-		recs[0].Ack(kgo.AckRelease)
+		recs[0].Ack(kgo.AckReject)
 		rs, err := c.FlushAcks(k.Ctx())
 		require.NoError(k, err)
 		require.ErrorIs(k, rs.FirstErr(), shareconsumer.ErrNotHeld)

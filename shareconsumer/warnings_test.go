@@ -80,7 +80,7 @@ func TestMarkOfAStagedRecordIsLoggedOnceAtAnyLevel(t *testing.T) {
 		p.nc = p.Client(kgo.WithLogger(log))
 		a, b := p.receive()
 		p.begin(a, b)
-		a.Ack(kgo.AckRelease)
+		a.Ack(kgo.AckReject)
 		p.commit()
 		require.Len(p, log.Lines(saysStaged), 1)
 	})

@@ -55,6 +55,26 @@ func TestCheckListsTheFeatures(t *testing.T) {
 	require.Equal(t, check.OK, results["claim log ktxn-claims"].Status)
 }
 
+func TestCheckFindsInternalTopicsThatCannotBeCreated(t *testing.T) {
+	t.Parallel()
+	factors := func(replicas string) txntest.Opt {
+		return txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{
+			"share.coordinator.state.topic.replication.factor": replicas, "transaction.state.log.replication.factor": replicas,
+		}))
+	}
+	small := embeddedHangKit(t, factors("3"))
+	results := small.check(t, exitFound, "--group", "g", "--share")
+	require.Subset(t, results.with(check.Missing), []string{"transactions", "share groups"})
+	require.Equal(t, "__share_group_state cannot be created: share.coordinator.state.topic.replication.factor is 3, but the number of live brokers is 2", results["share groups"].Detail)
+	require.Equal(t, check.Unsupported, small.check(t, exitFound)["share groups"].Status, "without --share")
+
+	fitting := embeddedHangKit(t, factors("2"))
+	degraded := embeddedHangKit(t, factors("3"), txntest.SeedTopics(1, "__share_group_state", "__transaction_state"))
+	for _, k := range []*hangKit{fitting, degraded} {
+		require.Subset(t, k.check(t, exitOK).with(check.OK), []string{"transactions", "share groups"})
+	}
+}
+
 func TestCheckAgreesWithTheLibraryOnLostMarkers(t *testing.T) {
 	t.Parallel()
 	behindAProxy := kversion.Stable() // which hides a request version that 4.3 has added

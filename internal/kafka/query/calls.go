@@ -46,3 +46,18 @@ func APIVersionsCall(to transport.Target) transport.Call {
 		New:        func() kmsg.Request { return request.APIVersions() },
 	}
 }
+
+// ShareGroupMembersCall returns a call for the members of a share group. It fails with GROUP_ID_NOT_FOUND if no
+// share group has the name.
+func ShareGroupMembersCall(group string) transport.Call {
+	return transport.Call{
+		Target: transport.GroupCoordinator(group),
+		New:    func() kmsg.Request { return request.ShareGroupDescribe(group) },
+		Code: func(r kmsg.Response) (int16, string) {
+			for _, g := range r.(*kmsg.ShareGroupDescribeResponse).Groups {
+				return g.ErrorCode, ""
+			}
+			return kerr.UnknownServerError.Code, ""
+		},
+	}
+}

@@ -14,16 +14,7 @@ import (
 
 // ShareGroupMembers returns the members of a share group.
 func ShareGroupMembers(ctx context.Context, tc *transport.Client, group string) ([]kmsg.ShareGroupDescribeResponseGroupMember, error) {
-	res := tc.Lookup().Do(ctx, transport.Call{
-		Target: transport.GroupCoordinator(group),
-		New:    func() kmsg.Request { return request.ShareGroupDescribe(group) },
-		Code: func(r kmsg.Response) (int16, string) {
-			for _, g := range r.(*kmsg.ShareGroupDescribeResponse).Groups {
-				return g.ErrorCode, ""
-			}
-			return kerr.UnknownServerError.Code, ""
-		},
-	})
+	res := tc.Lookup().Do(ctx, ShareGroupMembersCall(group))
 	if errors.Is(res.Err, kerr.TopicAuthorizationFailed) {
 		res.Err = fmt.Errorf("missing DESCRIBE ACL on a topic that another member reads: %w", res.Err)
 	}

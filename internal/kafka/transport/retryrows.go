@@ -281,6 +281,7 @@ var tables = [][]Row{
 		rest(ClassUnknown, whyUnlisted),
 	),
 	rows(keyShareFetch, shareSession(), shareTopic(),
+		on(ClassRetriable, "the group has no start offset in the partition yet", kerr.OffsetNotAvailable),
 		on(ClassUnknown, "a batch is corrupt", kerr.CorruptMessage),
 		rest(ClassUnknown, whyUnlisted),
 	),

@@ -76,11 +76,12 @@ func (c *Client) Settings() []kgo.Opt { return slices.Clip(c.settings) }
 // Values holds the values of kgo options that are needed after New, which could still return an error for them.
 // Each exported field is named after its option.
 type Values struct {
-	AllowAutoTopicCreation bool
-	BrokerMaxWriteBytes    int32
-	MetadataMaxAge         time.Duration
-	RetryBackoffFn         func(failures int) time.Duration
-	RetryTimeoutFn         func(key int16) time.Duration
+	AllowAutoTopicCreation  bool
+	BrokerMaxWriteBytes     int32
+	MaxDecompressBatchBytes int
+	MetadataMaxAge          time.Duration
+	RetryBackoffFn          func(failures int) time.Duration
+	RetryTimeoutFn          func(key int16) time.Duration
 
 	ctx             context.Context // nil without kgo.WithContext
 	dial            wire.Dialer
@@ -94,14 +95,15 @@ func (c *Client) Values() *Values { return &c.values }
 
 func readValues(r *kgocompat.Reader) Values {
 	v := Values{
-		AllowAutoTopicCreation: kgocompat.Read[bool](r, kgo.AllowAutoTopicCreation),
-		BrokerMaxWriteBytes:    kgocompat.Read[int32](r, kgo.BrokerMaxWriteBytes),
-		MetadataMaxAge:         kgocompat.Read[time.Duration](r, kgo.MetadataMaxAge),
-		RetryBackoffFn:         kgocompat.Read[func(int) time.Duration](r, kgo.RetryBackoffFn),
-		RetryTimeoutFn:         kgocompat.Read[func(int16) time.Duration](r, kgo.RetryTimeoutFn),
-		ctx:                    kgocompat.Read[context.Context](r, kgo.WithContext),
-		dial:                   kgocompat.ReadDialer(r),
-		seeds:                  kgocompat.Read[[]string](r, kgo.SeedBrokers),
+		AllowAutoTopicCreation:  kgocompat.Read[bool](r, kgo.AllowAutoTopicCreation),
+		BrokerMaxWriteBytes:     kgocompat.Read[int32](r, kgo.BrokerMaxWriteBytes),
+		MaxDecompressBatchBytes: kgocompat.Read[int](r, kgo.MaxDecompressBatchBytes),
+		MetadataMaxAge:          kgocompat.Read[time.Duration](r, kgo.MetadataMaxAge),
+		RetryBackoffFn:          kgocompat.Read[func(int) time.Duration](r, kgo.RetryBackoffFn),
+		RetryTimeoutFn:          kgocompat.Read[func(int16) time.Duration](r, kgo.RetryTimeoutFn),
+		ctx:                     kgocompat.Read[context.Context](r, kgo.WithContext),
+		dial:                    kgocompat.ReadDialer(r),
+		seeds:                   kgocompat.Read[[]string](r, kgo.SeedBrokers),
 	}
 	v.softwareName, v.softwareVersion = readSoftware(r)
 	return v

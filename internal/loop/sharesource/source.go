@@ -37,6 +37,8 @@ type Source struct {
 	hasPolled     atomic.Bool  // Poll was called other than to drain, so the member should be joining the group
 
 	lookups backlogLookups
+	polls   pollLog
+	silence silence
 
 	healthMu     sync.Mutex // guards what follows
 	problem      error      // the last health check's error, if the check before it failed too
@@ -92,6 +94,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 		door.Of(s.consumer).KeepFrom(groupconfig.MinDeliveryLimit) // until the limit is known
 	}
 	s.lookups.sawPoll.Store(true)
+	s.polls.begin()
 	polled, err := s.fetch(ctx, f)
 	for _, e := range polled.Errs {
 		s.cfg.Report(scheduler.Failure{Op: "poll", Err: e})
@@ -100,6 +103,7 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 		err = nil
 	}
 	batches := s.byDelivery(polled.Records)
+	s.polls.end(batches)
 	batches = append(batches, s.takeDropped()...)
 	// A fetch that finds nothing delays the acknowledgements behind it, so only a full poll counts.
 	isFull := len(polled.Records) >= f.Records

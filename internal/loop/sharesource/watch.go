@@ -216,7 +216,10 @@ func (s *Source) checkHealth(ctx context.Context) (op string, isUnreachable bool
 	if err := door.Of(s.consumer).CheckFetching(s.hasPolled.Load()); err != nil {
 		return "poll", false, err
 	}
-	return "find topics", false, topicErrors(topics)
+	if err := topicErrors(topics); err != nil {
+		return "find topics", false, err
+	}
+	return "poll", false, s.checkSilence(ctx)
 }
 
 // topicErrors returns an error that names each topic whose lookup has failed, or nil.

@@ -1,5 +1,6 @@
 // Package sources holds what the two sources of a member share, the consumer group in txnloop/internal/group
-// and the share group in internal/loop/sharesource: checks of topics, transactional IDs, and their takeover.
+// and the share group in internal/loop/sharesource: checks of topics and of their open transactions,
+// transactional IDs, and their takeover.
 //
 // # Transactional IDs
 //

@@ -203,26 +203,12 @@ func (ms *membership) longestFetchWait() time.Duration {
 	return ms.cfg.fetchMaxWait
 }
 
-// heldLimit is how long one transaction of the input may hold back the fetches before that is
-// reported. It is well above the other limits, because some producers commit only now and then.
-const heldLimit = 30 * time.Second
-
 // checkHeld tracks whether an open transaction keeps records from the member, and returns an error if one has done
-// so for heldLimit.
+// so for long.
 func (a *assignment) checkHeld() error {
 	hasReadToEnd := a.end >= 0 && a.next >= a.end
 	hasUnstableRecords := a.high > max(a.end, a.next)
-	switch {
-	case !hasReadToEnd || !hasUnstableRecords:
-		a.heldSince = time.Time{}
-	case a.heldSince.IsZero() || a.heldAt != a.end:
-		a.heldAt = a.end
-		a.heldSince = time.Now()
-	case time.Since(a.heldSince) >= heldLimit:
-		return partitionErr(a.id.Topic, a.id.Index, fmt.Errorf(
-			"a producer's open transaction at offset %d has held back the fetches for %v; \"ktxn hanging\" shows whose it is", a.end, time.Since(a.heldSince).Round(time.Second)))
-	}
-	return nil
+	return a.heldBy.Observe(a.id, hasReadToEnd && hasUnstableRecords, a.end)
 }
 
 // checkSessionTimeout warns if a call may outlast the session of a KIP-848 member. kgo sends

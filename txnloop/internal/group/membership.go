@@ -9,7 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -139,9 +138,7 @@ func (h hooks) OnGroupManageError(err error) {
 	}
 	ms.mu.Unlock()
 	err = query.NameReadACL(ms.ctx, ms.tc, ms.tc.RetryLogin(err), ms.cfg.Group, topics)
-	if errors.Is(err, kerr.InconsistentGroupProtocol) {
-		err = fmt.Errorf("the group's members have no balancer in common: pass kgo.Balancers to ConsumerGroup with one that the others use, such as kgo.RangeBalancer(): %w", err)
-	}
+	err = ms.nameMismatch(err)
 	ms.mu.Lock()
 	ms.groupErr = err
 	ms.mu.Unlock()

@@ -49,8 +49,7 @@ type assignment struct {
 
 	waitingSince time.Time // the last resume, or health check at which no records were known to wait for a fetch
 
-	heldAt    int64     // the offset at which an open transaction holds back the fetches
-	heldSince time.Time // when a health check first saw that; zero if no transaction holds them back
+	heldBy sources.OpenTransaction // what holds back the fetches, according to the health checks
 
 	rewinds  int                 // the serial of the scheduler's last Rewind, which each batch repeats
 	rewindTo *scheduler.Position // the target of the pending rewind, or nil

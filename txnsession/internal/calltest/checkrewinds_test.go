@@ -33,7 +33,7 @@ func (d *delivery) isCertainlyLockedAt(at time.Time) bool {
 	m := d.member
 	isRenewed := m.g.autoRenews && !d.mayBeInTransaction() // a transaction may stop the renewals
 	mayHaveExpired := !isRenewed && !at.Before(d.lockExpires)
-	isReleased := d.mark == kgo.AckRelease || d.mayBeInTransaction() && m.releasesOnAbort
+	isReleased := d.mark == kgo.AckRelease || d.isReleased || d.mayBeInTransaction() && m.releasesOnAbort
 	isDisrupted := slices.ContainsFunc(m.disruptions, func(p period) bool { return !p.to.Before(d.polled) && !p.from.After(at) })
 	return at.Before(m.closed) && !mayHaveExpired && !isReleased && !isDisrupted
 }

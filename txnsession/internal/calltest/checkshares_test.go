@@ -23,6 +23,7 @@ func (g *shareGroup) check(bills map[string]int) {
 			g.checkBill(d, bills[d.bill])
 			g.checkForgottenIsReported(d)
 			g.checkContradictionIsReported(d)
+			g.checkReleasedIsNotCommitted(d)
 			g.checkLockIsKept(d)
 		}
 	}
@@ -152,13 +153,19 @@ func (g *shareGroup) checkForgottenIsReported(d *delivery) {
 
 func (g *shareGroup) checkContradictionIsReported(d *delivery) {
 	hadNoEffect := !d.contradicted.IsZero() && d.isFinished() && !d.mayHaveLostLock()
-	if g.seen.note("a release or reject had no effect", hadNoEffect) && !d.wasReported(noEffectMessage, d.contradicted) {
-		g.Errorf("ignored in silence (in a transaction %v): the release or reject of %v", d.isInTransaction, d)
+	if g.seen.note("a reject had no effect", hadNoEffect) && !d.wasReported(noEffectMessage, d.contradicted) {
+		g.Errorf("ignored in silence (in a transaction %v): the reject of %v", d.isInTransaction, d)
+	}
+}
+
+func (g *shareGroup) checkReleasedIsNotCommitted(d *delivery) {
+	if g.seen.note("a record was released in its transaction", d.isReleased) && d.isBilled.Load() {
+		g.Errorf("committed despite its release: %v", d)
 	}
 }
 
 // checkLockIsKept requires that a record goes to nobody else while a member that keeps its lock works on it. Nor may
-// the member's transaction fail, whatever it has released meanwhile.
+// the member's transaction fail, unless the member has released one of that transaction's records.
 func (g *shareGroup) checkLockIsKept(d *delivery) {
 	if d.mayHaveLostLock() {
 		return
@@ -171,7 +178,8 @@ func (g *shareGroup) checkLockIsKept(d *delivery) {
 		}
 	}
 	hasLostSomeLock := func(m *member) bool { return slices.ContainsFunc(m.deliveries, (*delivery).mayHaveLostLock) }
-	if d.hasFailedWithErr && !slices.ContainsFunc(g.members, hasLostSomeLock) {
+	hasCause := d.hasFailedByRelease || slices.ContainsFunc(g.members, hasLostSomeLock)
+	if d.hasFailedWithErr && !hasCause {
 		g.Errorf("failure without a cause: the transaction of %v", d)
 	}
 }

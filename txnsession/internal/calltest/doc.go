@@ -42,7 +42,8 @@
 // what they have accepted, work slowly or close early. A careful member then finishes what is left.
 //
 // Each order must be finished once, and a member must be warned of each record whose fate it did not ask for, unless
-// a correct program makes the same calls. A member that makes no mistake must get no such warning.
+// a correct program makes the same calls. A member that makes no mistake must get no such warning. A transaction must
+// not commit if its member has released one of its records.
 //
 // # Prepared claims
 //

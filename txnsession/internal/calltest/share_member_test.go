@@ -233,9 +233,11 @@ func (m *member) contradict(d *delivery) {
 	if !d.isRejected && m.g.oneIn(2) {
 		status = kgo.AckReject
 	}
-	mayBeDeferredRelease := status == kgo.AckRelease && d.isFinished()
-	if !mayBeDeferredRelease {
+	switch {
+	case status != kgo.AckRelease:
 		d.contradicted = time.Now()
+	case !d.isFinished(): // otherwise it may be a deferred release, which needs no warning
+		d.isReleased = true
 	}
 	m.consumer.MarkAcks(status, d.Record)
 }
@@ -278,8 +280,10 @@ func (m *member) releaseAfter(err error, ds []*delivery) {
 		return
 	}
 	rewinds := m.g.oneIn(2)
+	hasReleased := slices.ContainsFunc(ds, func(d *delivery) bool { return d.isReleased })
 	for _, d := range ds {
 		d.hasFailedWithErr = true
+		d.hasFailedByRelease = hasReleased
 		if !rewinds {
 			m.markOne(d, kgo.AckRelease)
 		}

@@ -93,13 +93,15 @@ type delivery struct {
 	left        time.Time // when the member last did something with it
 	rewound     time.Time // when its batch was first rewound, or zero
 
-	isBilled         atomic.Bool   // in a transaction that its writer or the committer takes to be committed
-	isInTransaction  bool          // it was acknowledged in a transaction, whatever the outcome
-	isInDoubt        bool          // that transaction's outcome was unknown
-	isRejected       bool          // that acknowledgement was a reject
-	mark             kgo.AckStatus // the first one outside a transaction, or 0
-	contradicted     time.Time     // when it got a mark that contradicts its acknowledgement and must be reported, or zero
-	hasFailedWithErr bool          // a call about it has returned an error
+	isBilled           atomic.Bool   // in a transaction that its writer or the committer takes to be committed
+	isInTransaction    bool          // it was acknowledged in a transaction, whatever the outcome
+	isInDoubt          bool          // that transaction's outcome was unknown
+	isReleased         bool          // it was released in that transaction, which therefore must not commit
+	isRejected         bool          // that acknowledgement was a reject
+	mark               kgo.AckStatus // the first one outside a transaction, or 0
+	contradicted       time.Time     // when it got a mark that contradicts its acknowledgement and must be reported, or zero
+	hasFailedWithErr   bool          // a call about it has returned an error
+	hasFailedByRelease bool          // a release of some record in its transaction explains that error
 }
 
 func (d *delivery) String() string {

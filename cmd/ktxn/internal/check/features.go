@@ -66,7 +66,7 @@ func (c *checker) checkCluster(ctx context.Context) (err error) {
 	const unreleased = "not in any Kafka release"
 	c.feature("keeping prepared transactions", supports[netclient.KeepPrepared], false, unreleased, "")
 	c.feature("transaction heartbeats", supports[netclient.TxnHeartbeat], false, unreleased, "")
-	c.feature("share groups", supports[netclient.ShareGroups], c.Share, "needs Kafka 4.2", c.enable("share.version=1", all.have(kmsg.ShareFetch, 1)))
+	c.checkShareGroups(ctx, supports[netclient.ShareGroups], all, settings)
 	c.feature("share groups with a claim log", supports[netclient.ShareGroups] && supports[netclient.TransactionsV2] && all.have(kmsg.ShareAcknowledge, 2),
 		c.Share && !c.hasShareAcks, "needs Kafka 4.2, share groups and transaction version 2", "")
 	c.feature("transactional acknowledgements", c.hasShareAcks, false, unreleased+"; use a claim log", "")
@@ -102,21 +102,44 @@ func (c *checker) feature(name string, supported, required bool, needs, fix stri
 }
 
 func (c *checker) checkTransactions(ctx context.Context, all versions, settings query.Settings) {
-	const name, factor, limit = "transactions", "transaction.state.log.replication.factor", "transaction.max.timeout.ms"
+	const name, limit = "transactions", "transaction.max.timeout.ms"
 	const loopTimeoutMillis = 40_100 // with txnloop's default options
-	replicas, _ := settings.Int(factor)
+	shortage := c.brokerShortage(ctx, "__transaction_state", "transaction.state.log.replication.factor", settings)
 	timeout, hasTimeout := settings.Int(limit)
 	switch {
 	case !all.have(kmsg.EndTxn, 0):
 		c.add(name, Missing, "needs Kafka 0.11", "")
-	case replicas > int64(len(c.brokers)) && errors.Is(c.describeTopic(ctx, "__transaction_state").err, kerr.UnknownTopicOrPartition):
-		c.add(name, Missing, fmt.Sprintf("the transaction log cannot be created: %s is %d, but the number of live brokers is %d", factor, replicas, len(c.brokers)),
-			"start more brokers, or lower that setting and transaction.state.log.min.isr")
+	case shortage != "":
+		c.add(name, Missing, "the transaction log cannot be created: "+shortage, "start more brokers, or lower that setting and transaction.state.log.min.isr")
 	case hasTimeout && timeout < loopTimeoutMillis:
 		c.add(name, Warning, fmt.Sprintf("%s is %d, below a loop's default timeout of %d", limit, timeout, loopTimeoutMillis), "raise it, or lower txnloop.HandlerTimeout")
 	default:
 		c.add(name, OK, "", "")
 	}
+}
+
+func (c *checker) checkShareGroups(ctx context.Context, advertised bool, all versions, settings query.Settings) {
+	const name, stateTopic = "share groups", "__share_group_state"
+	if !advertised {
+		c.feature(name, false, c.Share, "needs Kafka 4.2", c.enable("share.version=1", all.have(kmsg.ShareFetch, 1)))
+		return
+	}
+	shortage := c.brokerShortage(ctx, stateTopic, "share.coordinator.state.topic.replication.factor", settings)
+	c.feature(name, shortage == "", c.Share, stateTopic+" cannot be created: "+shortage,
+		"start more brokers, or lower that setting and share.coordinator.state.topic.min.isr")
+}
+
+// brokerShortage returns why there are too few brokers to create an internal topic, whose replication factor is the
+// setting named factor. It returns "" if there are enough, the topic exists, or it cannot tell.
+func (c *checker) brokerShortage(ctx context.Context, topic, factor string, settings query.Settings) string {
+	replicas, _ := settings.Int(factor)
+	if replicas <= int64(len(c.brokers)) {
+		return ""
+	}
+	if !errors.Is(c.describeTopic(ctx, topic).err, kerr.UnknownTopicOrPartition) {
+		return ""
+	}
+	return fmt.Sprintf("%s is %d, but the number of live brokers is %d", factor, replicas, len(c.brokers))
 }
 
 func (c *checker) checkTwoPhaseCommit(advertised bool, settings query.Settings, settingsErr error) {
