@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/shareconsumer"
 )
 
 // failPartition0 fails partition 0 in each fetch that names the topic, as the first one after a backoff does.
@@ -48,7 +49,7 @@ func TestQuietPartitionIsToldFromAnElection(t *testing.T) {
 					k.inject(kmsg.DescribeConfigs, faultnet.Answer, faultnet.Forever, kerr.GroupAuthorizationFailed.Code)
 				}
 				before := k.Requests(kmsg.DescribeConfigs)
-				_, err := k.consumer().Poll(k.Within(40*time.Second), 1)
+				_, err := k.consumer(shareconsumer.AssumeGroupIsSetUp()).Poll(k.Within(40*time.Second), 1)
 				require.Greater(k, failing.Hits(), 5)
 				require.ErrorIs(k, err, context.DeadlineExceeded)
 				require.Equal(k, c.isReported, errors.Is(err, c.code), err)

@@ -28,6 +28,9 @@ type gapReader struct {
 
 	unread claimlog.Ranges // offsets that are still to be fetched
 	empty  claimlog.Ranges // offsets that are known to have no record
+
+	// tooLarge is the error of a batch above the decompression limit. Its offsets are in neither set, and so stay unverified.
+	tooLarge error
 }
 
 const (
@@ -105,7 +108,14 @@ func (g *gapReader) decode(rp *kmsg.FetchResponseTopicPartition) []*Record {
 		if len(rest) > 1 { // the header may be what is corrupt
 			end = rest[1].baseOffset()
 		}
-		g.giveUp(max(end, from+1), fmt.Errorf("their batch cannot be read: %w", cmp.Or(intact.err, errCutShort)))
+		end = max(end, from+1)
+		cause := readIntact(opts, *rp, rest[:1], g.proto.cfg.decompressor, func(kgo.FetchBatchMetrics) {}).err // intact.err may be a later batch's
+		if isTooLarge(cause) {
+			g.takeBelow(end)
+			g.tooLarge = errTooLarge(from, end-1)
+		} else {
+			g.giveUp(end, fmt.Errorf("their batch cannot be read: %w", cmp.Or(cause, errCutShort)))
+		}
 		return nil
 	}
 	read := g.takeBelow(intact.next)

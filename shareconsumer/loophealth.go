@@ -1,6 +1,7 @@
 package shareconsumer
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -22,7 +23,7 @@ func (pr *protocol) checkFetching(hasPolled bool) error {
 			return err
 		}
 	}
-	return pr.overdueResponse()
+	return cmp.Or(pr.overdueResponse(), pr.stallError())
 }
 
 // awaitedClaim returns an error if a record has been in doubt since the last check. mu is held.

@@ -59,20 +59,11 @@ func addRange(to map[claimlog.Partition]claimlog.Ranges, p claimlog.Partition, f
 	to[p] = ranges
 }
 
-// sawDeliveries remembers the last redelivered record of an acquisition. mu is held.
-func (n *notes) sawDeliveries(acq *acquisition) {
-	for i := len(acq.recs) - 1; i >= 0; i-- {
-		if r := &acq.recs[i]; r.deliveryCount > 1 {
-			n.sawRedelivered(r)
-			return
-		}
+// sawRedelivered remembers that the group may drop, or has dropped, the records below an offset. mu is held.
+func (n *notes) sawRedelivered(p claimlog.Partition, below int64) {
+	if below > n.redelivered[p] {
+		n.redelivered[p] = below
 	}
-}
-
-// sawRedelivered remembers a record that the group may drop, or has dropped. mu is held.
-func (n *notes) sawRedelivered(r *lockedRecord) {
-	p := r.from.partition.logKey()
-	n.redelivered[p] = max(n.redelivered[p], r.offset+1)
 }
 
 // writeRedelivered writes the offsets that sawRedelivered has gathered. mu is not held.

@@ -2,6 +2,7 @@ package shareconsumer_test
 
 import (
 	"context"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -251,6 +252,7 @@ func TestRetentionIsReportedOnlyForUnfinishedRecords(t *testing.T) {
 
 		s.order(2)
 		s.deleteBelow(6)
+		s.moveTo(6) // as Kafka does by itself
 		s.order(1)
 		require.Len(t, s.acceptAll(s.member()), 1)
 		require.Equal(t, 1, s.said.Count(saysLost, "between offsets 4 and 5", "retention"))
@@ -282,5 +284,24 @@ func TestHealthyGroupRecoversNothing(t *testing.T) {
 		}
 		require.Empty(t, s.acceptAll(c))
 		require.Empty(t, s.said.Messages())
+	})
+}
+
+// docs/reference/share-groups.md advises raising the limit.
+func TestDroppedBatchAboveTheDecompressionLimitWaitsForAHigherOne(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		large := strings.Repeat("0", 100_000)
+		require.NoError(t, s.Kgo().ProduceSync(t.Context(), bubble.Order(large)).FirstErr())
+		nc, err := s.Cluster.NewClient(kgo.WithLogger(s.said), kgo.MaxDecompressBatchBytes(50_000))
+		require.NoError(t, err)
+		defer nc.Close()
+		limited := s.plain(nc, shareconsumer.ClaimLog(shopLog))
+		for _, err := range limited.Records(s.Within(4 * time.Minute)) {
+			require.ErrorIs(t, err, kgo.ErrMaxDecompress)
+		}
+		require.NoError(t, limited.Close(t.Context()))
+		require.Equal(t, int64(1), s.startOffset(), "Kafka has dropped it")
+		require.Positive(t, s.said.Count("unable to check for records", "MaxDecompressBatchBytes"))
+		require.Equal(t, []string{large}, s.acceptAll(s.member()))
 	})
 }

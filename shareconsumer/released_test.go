@@ -150,6 +150,8 @@ func TestReleaseWhileTheClaimIsValidatedFailsTheCommit(t *testing.T) {
 		p := newProgram(k, true)
 		a, b := p.receive()
 		p.begin(a, b)
+		_, err := shareconsumer.BumpGeneration(p.Ctx(), p.nc, "claims-"+p.group, "another group") // an entry for the commit to read
+		require.NoError(p, err)
 		read := p.inject(kmsg.Fetch, faultnet.Delay, 1, 0)
 		committed := make(chan error, 1)
 		go func() { committed <- p.s.Commit(p.Ctx()) }()

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -47,7 +48,7 @@ func TestPollNamesAStateTopicThatCannotBeCreated(t *testing.T) {
 				if c.isDenied {
 					k.inject(kmsg.DescribeConfigs, faultnet.Answer, faultnet.Forever, kerr.ClusterAuthorizationFailed.Code)
 				}
-				consumer := k.consumer()
+				consumer := k.consumer(shareconsumer.AssumeGroupIsSetUp())
 				began := time.Now()
 				_, err := consumer.Poll(k.Within(40*time.Second), 1)
 				require.Positive(k, withheld.Hits())
@@ -75,7 +76,7 @@ func TestPollNamesAStateTopicThatCannotBeCreated(t *testing.T) {
 
 func TestStateTopicIsNotCheckedWithPartitionsOrForAMissingTopic(t *testing.T) {
 	embedded(t, func(k *kit) {
-		assigned, waiting := k.consumer(), k.consumer()
+		assigned, waiting := k.consumer(shareconsumer.AssumeGroupIsSetUp()), k.consumer(shareconsumer.AssumeGroupIsSetUp())
 		waiting.Subscribe("missing")
 		before := k.Requests(kmsg.DescribeConfigs)
 		_, err := assigned.Poll(k.Within(30*time.Second), 1)

@@ -91,10 +91,11 @@ func (t *transactions) takeRecovered(limit int) []*Record {
 // losesDropped reports whether a record is lost if the group drops it.
 func (t *transactions) losesDropped() bool { return t.claims == nil }
 
-// sawGaps takes the offsets that a fetch has acquired, and for which it has no record. mu is held.
-func (t *transactions) sawGaps(p *sharePartition, gaps []ackRange) {
+// acquired takes what a fetch has acquired from a partition, for the claim log's notes. mu is held.
+func (t *transactions) acquired(p *sharePartition, got *decodedPartition) {
 	if t.claims != nil {
-		t.claims.notes.sawGaps(p.logKey(), gaps)
+		t.claims.notes.sawGaps(p.logKey(), got.gaps)
+		t.claims.notes.sawRedelivered(p.logKey(), got.redeliveredBelow)
 	}
 }
 
@@ -115,11 +116,7 @@ func (t *transactions) markRedelivered(key partitionKey, isRedelivered func(*loc
 // withholdInDoubt takes the fetched records that a transaction may already have committed, and sets
 // their claim to claimInDoubt. The caller buffers the others. mu is held.
 func (t *transactions) withholdInDoubt(acq *acquisition) {
-	if t.claims == nil {
-		return
-	}
-	t.claims.notes.sawDeliveries(acq)
-	if !t.proto.isLeaving() {
+	if t.claims != nil && !t.proto.isLeaving() {
 		t.claims.withholdInDoubt(acq)
 	}
 }

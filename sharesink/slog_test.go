@@ -85,8 +85,9 @@ func TestWaitsForKafkaGoToSlogWithoutALogger(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			require.Contains(t, slogOf(t, func(k *kit) {
 				k.produce(1)
+				cfg := tt.config(k)
 				fault := k.emb.Inject(txntest.Fault{Key: int16(tt.key), Node: txntest.AnyNode, Action: txntest.Answer, Code: tt.err.Code, Times: -1})
-				w := k.run(k.nc, tt.config(k), only(&task{put: k.mirror}))
+				w := k.run(k.nc, cfg, only(&task{put: k.mirror}))
 				time.Sleep(20 * time.Second) // the bubble's clock
 				require.Positive(k, fault.Hits())
 				fault.Remove()

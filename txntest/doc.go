@@ -48,6 +48,8 @@
 // share.renew.acknowledge.enable) and expire on the clock that
 // [Cluster.Advance] moves. A cluster that emulates an older Kafka
 // (kfake.MaxVersions) does not support settings added in later releases.
+// Like Kafka, txntest delivers fewer records at a time near the delivery limit,
+// and stalls a read_committed group behind 2,000 aborted records in a row.
 //
 // Kafka stores each group's offsets in one partition of __consumer_offsets. As
 // in Kafka, a transaction marker commits or aborts a producer's pending offsets

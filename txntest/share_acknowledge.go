@@ -145,12 +145,16 @@ func (g *shareGroup) acknowledge(call callFunc, member string, maxType int8, all
 	var at []int
 	for i, acks := range all {
 		code := checkBatches(acks.batches, maxType)
-		if code == 0 {
+		isHandled := code != 0
+		if !isHandled {
+			code, isHandled = g.acknowledgeCut(member, acks)
+		}
+		if !isHandled {
 			code = g.locks.checkAcks(member, acks, g.ends[acks.sharePart])
 		}
 		results[i] = newAckResult(code)
 		switch {
-		case code != 0:
+		case isHandled, code != 0:
 		case acks.renews() && g.all.c.groups.get(g.name, renewSetting) == "false":
 			results[i].code, results[i].text = kerr.InvalidRecordState.Code, &renewalsOff
 		default:

@@ -133,7 +133,7 @@ func (f *shareFetch) acknowledge() (code int16, err error) {
 
 // fetch responds as soon as there are records, or after MaxWaitMillis.
 func (f *shareFetch) fetch() (kmsg.Response, action) {
-	timedOut := f.req.MaxWaitMillis <= 0
+	timedOut := f.req.MaxWaitMillis <= 0 || f.req.MaxRecords <= 0 // no record could end the wait
 	var timeout *time.Timer
 	for {
 		found, code, err := f.poll()
@@ -208,11 +208,10 @@ func (f *shareFetch) acquire() (found bool, code int16, err error) {
 	if f.req.MaxRecords <= 0 {   // for kfake 0 means no limit
 		parts, empty = nil, len(parts)
 	}
-	fetch := storeFetch
-	if f.quota != nil {
-		fetch = storeFetchWithin
-	}
-	resp, err := fetch(f.c.call, f.g.name, f.req, parts)
+	steps, stalled := f.steps(parts)
+	empty += stalled
+	cutRecords := f.acquireCut(parts)
+	resp, err := f.runSteps(steps, int64(f.req.MaxRecords)-cutRecords)
 	if err != nil || resp.ErrorCode != 0 {
 		if err == nil {
 			code = resp.ErrorCode
@@ -243,7 +242,7 @@ func (f *shareFetch) acquire() (found bool, code int16, err error) {
 			}
 			switch got.ErrorCode {
 			case 0:
-				f.lockRecords(part, got.AcquiredRecords)
+				f.lockRecords(part, got)
 				found = true
 			case kerr.NotLeaderForPartition.Code:
 				p.CurrentLeader = got.CurrentLeader
@@ -252,14 +251,32 @@ func (f *shareFetch) acquire() (found bool, code int16, err error) {
 			}
 		}
 	}
+	if cutRecords > 0 {
+		f.failEach(parts)
+		return true, 0, nil
+	}
 	return found || empty == 0, 0, nil
 }
 
+// failEach fails the partitions of a fetch that has met a cut batch. The acquired records stay locked.
+func (f *shareFetch) failEach(parts []sharePart) {
+	for _, part := range parts {
+		if p := f.resultFor(part); p.ErrorCode == 0 {
+			p.ErrorCode = kerr.UnknownServerError.Code
+			p.Records, p.AcquiredRecords = nil, nil
+		}
+	}
+}
+
 // lockRecords locks the records that kfake has acquired for the alias.
-func (f *shareFetch) lockRecords(part sharePart, ranges []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) {
+func (f *shareFetch) lockRecords(part sharePart, got *kmsg.ShareFetchResponseTopicPartition) {
 	lock := shareLock{member: f.s.member, node: f.c.node.id, deadline: f.g.now().Add(f.g.configured().lock)}
-	for _, r := range ranges {
+	batches := splitBatches(got.Records)
+	for _, r := range got.AcquiredRecords {
 		lock.deliveries = r.DeliveryCount
+		if r.DeliveryCount == 1 {
+			lock.fetched = f.g.noteFirstDelivery(part, r, batches)
+		}
 		f.g.locks.acquire(part, r.FirstOffset, r.LastOffset, lock)
 		f.g.ends[part] = max(f.g.ends[part], r.LastOffset+1)
 	}

@@ -45,6 +45,10 @@ type shareGroup struct {
 	// records available.
 	ends map[sharePart]int64
 
+	newest  map[sharePart]span // the last result of noteFirstDelivery
+	aborted map[sharePart]*abortedBatches
+	cut     map[sharePart]*cutBatch
+
 	alarm   *alarm // calls expire at alarmAt, which is no later than the next expiry of a lock
 	alarmAt time.Time
 
@@ -58,11 +62,13 @@ type shareSettings struct {
 	deliveries int16         // the delivery count limit
 	sessions   int           // how many share sessions a node may have
 	window     int64         // how many offsets of a partition may be locked
+
+	readsCommitted, startsAtEarliest bool
 }
 
 func newShareGroups(c *Cluster) *shareGroups {
 	return &shareGroups{
-		c: c, groups: make(map[string]*shareGroup),
+		c: c, groups: make(map[string]*shareGroup), waits: shareWaits{aborted: newShareTopics()},
 		conns: make(map[*conn]struct{}), sessions: make(map[int32]int),
 	}
 }
@@ -78,6 +84,9 @@ func (sg *shareGroups) get(name string) *shareGroup {
 			locks:    newShareLocks(sg.c.cfg.locks == LocksHeld),
 			sessions: make(map[shareSessionKey]*shareSession),
 			ends:     make(map[sharePart]int64),
+			newest:   make(map[sharePart]span),
+			aborted:  make(map[sharePart]*abortedBatches),
+			cut:      make(map[sharePart]*cutBatch),
 		}
 		g.settings.altered = -1
 		sg.groups[name] = g
@@ -213,27 +222,37 @@ func (g *shareGroup) configured() shareSettings {
 	s.deliveries = int16(min(g.all.c.config(deliveryLimitConfig), math.MaxInt16))
 	for _, r := range resp.(*kmsg.DescribeConfigsResponse).Resources {
 		for _, cfg := range r.Configs {
-			if cfg.Value == nil {
-				continue
-			}
-			n, err := strconv.ParseInt(*cfg.Value, 10, 32)
-			if err != nil || n <= 0 {
-				continue
-			}
-			switch cfg.Name {
-			case "group.share.record.lock.duration.ms", "share.record.lock.duration.ms": // the group's comes last
-				s.lock = time.Duration(n) * time.Millisecond
-			case "share.delivery.count.limit":
-				s.deliveries = int16(min(n, math.MaxInt16))
-			case "group.share.max.share.sessions":
-				s.sessions = int(n)
-			case "group.share.partition.max.record.locks":
-				s.window = n
+			if cfg.Value != nil {
+				s.set(cfg.Name, *cfg.Value)
 			}
 		}
 	}
 	g.settings = s
 	return s
+}
+
+// set applies a setting of the brokers or the group.
+func (s *shareSettings) set(name, value string) {
+	switch name {
+	case "share.isolation.level":
+		s.readsCommitted = value == "read_committed"
+	case "share.auto.offset.reset":
+		s.startsAtEarliest = value == "earliest"
+	}
+	n, err := strconv.ParseInt(value, 10, 32)
+	if err != nil || n <= 0 {
+		return
+	}
+	switch name {
+	case "group.share.record.lock.duration.ms", "share.record.lock.duration.ms": // the group's comes last
+		s.lock = time.Duration(n) * time.Millisecond
+	case "share.delivery.count.limit":
+		s.deliveries = int16(min(n, math.MaxInt16))
+	case "group.share.max.share.sessions":
+		s.sessions = int(n)
+	case "group.share.partition.max.record.locks":
+		s.window = n
+	}
 }
 
 // leaderMoved releases the locks of a partition's former leader. to is the node

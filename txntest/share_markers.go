@@ -14,7 +14,7 @@ import (
 // use the coordinator.
 func (sg *shareGroups) transactionEnded(o txnOutcome) {
 	sg.resolve(shareTxn{o.producer.id, o.producer.epoch}, o.commit)
-	sg.waits.transactionEnded(o.transactionalID)
+	sg.waits.transactionEnded(o.transactionalID, o.commit)
 }
 
 func (sg *shareGroups) resolve(txn shareTxn, commit bool) {

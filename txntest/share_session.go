@@ -127,6 +127,11 @@ func (g *shareGroup) endSession(s *shareSession) {
 	g.all.sessions[s.node]--
 	g.all.mu.Unlock()
 	s.endIdle()
+	for _, part := range s.parts {
+		if b := g.cut[part]; b != nil {
+			b.release(g.configured().deliveries, func(r cutRecord) bool { return r.member == s.member })
+		}
+	}
 	g.apply(g.locks.release(s.member, func(p sharePart, node int32) bool {
 		_, ok := s.mustInclude[p]
 		return ok && node == s.node

@@ -55,6 +55,7 @@ type shareLock struct {
 	node       int32 // the leader that granted the lock
 	deadline   time.Time
 	deliveries int16
+	fetched    span     // the offsets that were first delivered together with the record
 	txn        shareTxn // if it is staged
 	staged     int8     // ackAccept or ackReject once it is staged (TX_PENDING in KIP-1289)
 }
@@ -76,10 +77,15 @@ type shareLocks struct {
 	held  bool // LocksHeld: a staged record stays locked until its transaction ends
 	parts map[sharePart]map[int64]shareLock
 	txns  map[shareTxn]struct{} // open transactions with staged acknowledgements
+
+	released map[sharePart]map[int64]releasedRecord // the records that were released and not acquired since
 }
 
 func newShareLocks(held bool) *shareLocks {
-	return &shareLocks{held: held, parts: make(map[sharePart]map[int64]shareLock), txns: make(map[shareTxn]struct{})}
+	return &shareLocks{
+		held: held, parts: make(map[sharePart]map[int64]shareLock), txns: make(map[shareTxn]struct{}),
+		released: make(map[sharePart]map[int64]releasedRecord),
+	}
 }
 
 // acquire locks records that kfake has given to a member. It replaces a lock that is
@@ -90,7 +96,12 @@ func (s *shareLocks) acquire(part sharePart, first, last int64, lock shareLock) 
 		locks = make(map[int64]shareLock)
 		s.parts[part] = locks
 	}
+	released := s.released[part]
 	for offset := first; offset <= last; offset++ {
+		if r, ok := released[offset]; ok {
+			lock.fetched = r.fetched
+			delete(released, offset)
+		}
 		locks[offset] = lock
 	}
 }
@@ -121,6 +132,9 @@ func (s *shareLocks) checkAcks(member string, acks partAcks, end int64) (code in
 func (s *shareLocks) ack(acks partAcks, deadline time.Time) {
 	locks := s.parts[acks.sharePart]
 	s.eachIn(acks, func(batch ackBatch, offset int64, lock shareLock) {
+		if batch.typeAt(offset) == ackRelease {
+			s.noteRelease(acks.sharePart, offset, lock)
+		}
 		if batch.typeAt(offset) != ackRenew {
 			s.remove(acks.sharePart, offset)
 			return
@@ -305,6 +319,9 @@ func (s *shareLocks) sweep(take func(sharePart, int64, shareLock) (ack int8, ok 
 			if ack, ok := take(part, offset, lock); ok {
 				ops = append(ops, shareOp{part, lock.node, offset, lock.deliveries, ack})
 				s.remove(part, offset)
+				if ack == ackRelease {
+					s.noteRelease(part, offset, lock)
+				}
 			}
 		}
 	}

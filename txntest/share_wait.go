@@ -1,6 +1,7 @@
 package txntest
 
 import (
+	"maps"
 	"sync"
 	"sync/atomic"
 
@@ -18,6 +19,8 @@ type shareWaits struct {
 	all   map[*shareWait]struct{}
 	names map[[16]byte]string    // topic names by ID
 	inTxn map[string]shareTopics // topics written in each open transaction, by transactional ID
+
+	aborted shareTopics // topics written in any transaction that has aborted
 }
 
 // shareTopics is a set of topics, some known only by name or only by ID.
@@ -191,10 +194,14 @@ func (ws *shareWaits) recordTopics(req *kmsg.ProduceRequest) {
 
 // transactionEnded wakes the sessions that fetch the topics of a transaction: the last
 // stable offset has moved.
-func (ws *shareWaits) transactionEnded(transactionalID string) {
+func (ws *shareWaits) transactionEnded(transactionalID string, isCommitted bool) {
 	ws.mu.Lock()
 	topics := ws.inTxn[transactionalID]
 	delete(ws.inTxn, transactionalID)
+	if !isCommitted {
+		maps.Copy(ws.aborted.ids, topics.ids)
+		maps.Copy(ws.aborted.names, topics.names)
+	}
 	ws.mu.Unlock()
 	ws.wake(func(w *shareWait) bool { return topics.intersects(w.topics) })
 }

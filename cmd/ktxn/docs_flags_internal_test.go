@@ -23,7 +23,7 @@ var flagPages = map[string]string{
 	"list": "command-transactions.md", "commit": "command-transactions.md", "abort": "command-transactions.md",
 	"hanging": "command-hanging.md", "repair": "command-hanging.md",
 	"dlq":   "command-dlq.md",
-	"check": "command.md", "claims": "command.md",
+	"check": "command.md", "claims": "command.md", "unstall": "command.md",
 }
 
 var flagInText = regexp.MustCompile(`--[a-z-]+`)

@@ -11,6 +11,7 @@ func (a *app) loopCommands() []*cobra.Command {
 		parentCommand("claims", "Set up and inspect a share group's claim log", a.claimsCreateCommand(), a.claimsStatusCommand(), a.claimsBumpCommand(),
 			a.claimsSkipCommand(), a.claimsRecoverCommand()),
 		parentCommand("dlq", "List and replay dead letters", a.dlqListCommand(), a.dlqReplayCommand()),
+		a.unstallCommand(),
 	}
 }
 

@@ -154,11 +154,9 @@ func (s *Source) listEnds(ctx context.Context, isolation int8, partitions map[sc
 // readsCommitted reports whether open transactions hold back the group. Without the ACL for its settings, it assumes
 // that they do.
 func (s *Source) readsCommitted(ctx context.Context) bool {
-	name := groupconfig.IsolationLevel.Name
-	settings, err := s.settings.Describe(ctx, name)
+	level, err := s.settings.IsolationLevel(ctx)
 	if errors.Is(err, kerr.GroupAuthorizationFailed) {
 		return true
 	}
-	level := settings[name].Value
-	return level != nil && *level == "read_committed"
+	return level == groupconfig.ReadCommitted
 }

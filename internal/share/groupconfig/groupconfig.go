@@ -44,3 +44,12 @@ func (r Reader) OffsetReset(ctx context.Context) string {
 	settings, _ := r.Describe(ctx, offsetReset.name)
 	return transport.Text(settings[offsetReset.name].Value)
 }
+
+// ReadCommitted is the value of share.isolation.level with which a group omits aborted records.
+const ReadCommitted = "read_committed"
+
+// IsolationLevel returns the group's share.isolation.level.
+func (r Reader) IsolationLevel(ctx context.Context) (string, error) {
+	settings, err := r.Describe(ctx, isolationLevel.name)
+	return transport.Text(settings[isolationLevel.name].Value), err
+}

@@ -28,7 +28,7 @@ type riskyDefault struct {
 
 var (
 	offsetReset    = riskyDefault{"share.auto.offset.reset", Latest, Earliest}
-	isolationLevel = riskyDefault{"share.isolation.level", "read_uncommitted", "read_committed"}
+	isolationLevel = riskyDefault{"share.isolation.level", "read_uncommitted", ReadCommitted}
 	riskyDefaults  = []riskyDefault{offsetReset, isolationLevel}
 )
 

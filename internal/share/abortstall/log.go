@@ -1,0 +1,77 @@
+package abortstall
+
+import (
+	"context"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/share/groupconfig"
+)
+
+// Batch is the offsets of a record batch.
+type Batch struct{ First, Last int64 }
+
+// The attributes of a record batch.
+const (
+	transactional = 0x10
+	control       = 0x20
+)
+
+// AbortedBatchAt returns the batch at an offset, or the next one if compaction has removed that. isAborted is false if the
+// batch is committed, is a marker, or is not below the last stable offset.
+func AbortedBatchAt(ctx context.Context, tc *transport.Client, leader int32, part Partition, offset int64) (_ Batch, isAborted bool, _ error) {
+	rp, err := tc.FetchCommitted(ctx, leader, transport.Position{Topic: part.Topic, TopicID: part.TopicID, Partition: part.Index, Offset: offset}, true)
+	if err != nil || len(rp.RecordBatches) == 0 {
+		return Batch{}, false, err
+	}
+	var header kmsg.RecordBatch
+	if err := header.ReadFrom(rp.RecordBatches); err != nil {
+		return Batch{}, false, err
+	}
+	hasTransactionalRecords := header.Attributes&(transactional|control) == transactional
+	isInAborted := slices.ContainsFunc(rp.AbortedTransactions, func(t kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
+		return t.ProducerID == header.ProducerID && t.FirstOffset <= header.FirstOffset
+	})
+	return Batch{header.FirstOffset, header.FirstOffset + int64(header.LastOffsetDelta)}, hasTransactionalRecords && isInAborted, nil
+}
+
+// StableEnds returns the last stable offsets of a leader's partitions, in one request. It leaves out those with an error.
+func StableEnds(ctx context.Context, tc *transport.Client, leader int32, parts []Partition) (map[Partition]int64, error) {
+	indexes := make(map[string][]int32)
+	ids := make(map[string][16]byte)
+	for _, part := range parts {
+		indexes[part.Topic] = append(indexes[part.Topic], part.Index)
+		ids[part.Topic] = part.TopicID
+	}
+	res := tc.Lookup().Do(ctx, transport.Call{
+		Target: transport.Node(leader),
+		New: func() kmsg.Request {
+			return request.ListOffsets(request.Latest, request.ReadCommitted, request.Topics(indexes)...)
+		},
+		StopIf: func(transport.Result) bool { return true },
+	})
+	if res.Err != nil {
+		return nil, res.Err
+	}
+	ends := make(map[Partition]int64, len(parts))
+	for _, rt := range res.Resp.(*kmsg.ListOffsetsResponse).Topics {
+		for _, rp := range rt.Partitions {
+			if rp.ErrorCode == 0 {
+				ends[Partition{rt.Topic, ids[rt.Topic], rp.Partition}] = rp.Offset
+			}
+		}
+	}
+	return ends, nil
+}
+
+// DeliversAborted reports whether a group is known to have read_uncommitted. Its start offset then rests on an aborted
+// record for as long as a member works on that record.
+func DeliversAborted(ctx context.Context, group groupconfig.Reader) bool {
+	const isolation = "share.isolation.level"
+	settings, err := group.Describe(ctx, isolation)
+	level := settings[isolation].Value
+	return err == nil && level != nil && *level == "read_uncommitted"
+}
