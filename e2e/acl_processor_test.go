@@ -69,7 +69,7 @@ func (p *processor) required() []acl {
 	if !p.isAtLeastOnce {
 		acls = append(acls, p.txn)
 	}
-	if p.isShare && !p.isAtLeastOnce {
+	if p.isShare {
 		acls = append(acls, acl{kmsg.ACLResourceTypeTopic, p.claims, kmsg.ACLOperationRead}, acl{kmsg.ACLResourceTypeTopic, p.claims, kmsg.ACLOperationWrite})
 	}
 	return append(acls, p.write)
@@ -192,9 +192,9 @@ func (p *processor) newLoop(nc *netclient.Client) func(context.Context) error {
 }
 
 func (p *processor) newSink(nc *netclient.Client) func(context.Context) error {
-	cfg := sharesink.Config{Group: p.group.name, Topics: []string{p.input}, DeadLetterTopic: p.letters, CommitInterval: 100 * time.Millisecond}
+	cfg := sharesink.Config{Group: p.group.name, Topics: []string{p.input}, DeadLetterTopic: p.letters, ClaimLog: p.claims, CommitInterval: 100 * time.Millisecond}
 	if !p.isAtLeastOnce {
-		cfg.Mode, cfg.TransactionalIDPrefix, cfg.ClaimLog, cfg.TransactionTimeout = sharesink.ExactlyOnce, p.group.name, p.claims, 5*time.Minute
+		cfg.Mode, cfg.TransactionalIDPrefix, cfg.TransactionTimeout = sharesink.ExactlyOnce, p.group.name, 5*time.Minute
 	}
 	w, err := sharesink.New(nc, cfg, func() sharesink.Task { return &copyTask{to: p.Topic} })
 	require.NoError(p, err)
@@ -254,6 +254,9 @@ func TestLoopsAndSinksNeedTheDocumentedACLs(t *testing.T) {
 			t.Parallel()
 			p := newProcessor(t, kind)
 			p.allow(p.required()...)
+			if p.isShare { // TestNewShareGroupNeedsTheDocumentedACLs removes it
+				p.allow(acl{kmsg.ACLResourceTypeGroup, p.group.name, kmsg.ACLOperationDescribeConfigs})
+			}
 			for _, missing := range p.required() {
 				p.revoke(missing)
 				p.feedBoth()

@@ -32,7 +32,7 @@ func TestACLsOnAClaimLog(t *testing.T) {
 
 	warned := new(testkit.Log)
 	nc := l.securedClient(l.user, kgo.WithLogger(warned))
-	c, err := shareconsumer.New(nc, l.group.name, shareconsumer.Topics(l.input), shareconsumer.ClaimLog(log))
+	c, err := shareconsumer.New(nc, l.group.name, shareconsumer.Topics(l.input), shareconsumer.ClaimLog(log), shareconsumer.AssumeGroupIsSetUp())
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = c.Close(context.Background()) })
 	s := l.Session(nc, l.txn.name)
@@ -86,4 +86,31 @@ func TestReplicasOfAClaimLog(t *testing.T) {
 		require.ErrorIs(t, err, shareconsumer.ErrClaimLogConfig)
 		require.ErrorContains(t, err, want)
 	}
+}
+
+// docs/security.md lists these ACLs. Each error names the next one, and the backlog waits meanwhile.
+func TestNewShareGroupNeedsTheDocumentedACLs(t *testing.T) {
+	kafkatest.Needs(t, kafkatest.ShareGroups)
+	t.Parallel()
+	l := newLoop(t)
+	l.feed("backlog")
+	log := "claims-" + l.user
+	l.allow(l.group, l.read, acl{kmsg.ACLResourceTypeTopic, log, kmsg.ACLOperationRead}, acl{kmsg.ACLResourceTypeTopic, log, kmsg.ACLOperationWrite})
+	c, err := shareconsumer.New(l.securedClient(l.user), l.group.name, shareconsumer.Topics(l.input), shareconsumer.ClaimLog(log))
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = c.Close(context.Background()) })
+	for _, missing := range []acl{
+		{kmsg.ACLResourceTypeGroup, l.group.name, kmsg.ACLOperationDescribeConfigs},
+		{kmsg.ACLResourceTypeGroup, l.group.name, kmsg.ACLOperationAlterConfigs},
+		{kmsg.ACLResourceTypeTopic, log, kmsg.ACLOperationCreate},
+	} {
+		_, err := c.Poll(l.Ctx(), 0)
+		require.ErrorContains(t, err, missing.missing())
+		require.ErrorContains(t, c.Err(), "have an administrator run")
+		l.allow(missing)
+	}
+	batch, err := c.Poll(l.Ctx(), 0)
+	require.NoError(t, err)
+	require.Equal(t, "backlog", string(batch.Records[0].Value))
+	require.NoError(t, c.Err())
 }

@@ -319,7 +319,8 @@ func (c *cell) sofar() (n counts) {
 		}
 		switch req := req.(type) {
 		case *kmsg.ShareFetchRequest:
-			if req.ShareSessionEpoch == 0 {
+			isProbe := req.MaxBytes == 1 // of package abortstall, which has a session of its own
+			if req.ShareSessionEpoch == 0 && !isProbe {
 				n.opened++
 			}
 		case *kmsg.ShareGroupHeartbeatRequest:

@@ -178,16 +178,14 @@ func TestFencedWorkerEnds(t *testing.T) {
 	})
 }
 
-func TestExactlyOnceNeedsTransactionalAcks(t *testing.T) {
+func TestExactlyOnceSinkOfANewGroupCreatesItsClaimLog(t *testing.T) {
 	runOn(t, kafka44, 1, func(k *kit) {
 		k.produce(1)
 		cfg := k.exactlyOnce()
-		tk := new(task)
-		err := k.run(k.nc, cfg, only(tk)).wait()
-		require.ErrorIs(k, err, shareconsumer.ErrTransactionalAcksUnsupported)
-		require.ErrorContains(k, err, "CreateClaimLog")
-		require.Nil(k, tk.tc, "the task was not started")
-		k.nothingDelivered()
+		cfg.Group, cfg.ClaimLog = k.name+"-new", "claims-"+k.name
+		w := k.run(k.nc, cfg, only(&task{put: k.mirror}))
+		k.eventually(func() bool { return len(k.read(k.out)) == 1 }, "the backlog is mirrored")
+		require.NoError(k, w.stop())
 	})
 }
 

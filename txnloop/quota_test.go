@@ -59,13 +59,13 @@ func TestFetchQuotaDropsNoRecords(t *testing.T) {
 }
 
 // Three members share a partition that gets one transaction of ten orders per second.
-// docs/reference/claim-log.md advises this quota.
-func TestSearchForDroppedRecordsNeedsAQuotaOfThreeTimesTheInput(t *testing.T) {
+// The member that searches does not fetch the markers that the others have seen, and so reads no order twice.
+func TestSearchForDroppedRecordsFitsAQuotaNearTheInputRate(t *testing.T) {
 	t.Parallel()
 	const seconds, orders, size = 90, 10, 2000
-	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		e.SetUpShareGroup("shared-billing")
-		e.Cluster.SetFetchQuota("biller", orders*size*bubble.IfFollowed(isFollowed, 30, 15)/10)
+		e.Cluster.SetFetchQuota("biller", orders*size*15/10)
 		nc, err := e.Cluster.NewClient(kgo.ClientID("biller"))
 		require.NoError(t, err)
 		defer nc.Close()
@@ -91,6 +91,6 @@ func TestSearchForDroppedRecordsNeedsAQuotaOfThreeTimesTheInput(t *testing.T) {
 			time.Sleep(time.Second) // the bubble's clock
 		}
 		behind := seconds*orders - loop.Stats().Records
-		require.Equal(t, isFollowed, behind <= orders, "the group is %d orders behind", behind)
+		require.LessOrEqual(t, behind, int64(orders))
 	}, txntest.NumBrokers(1)) // each broker enforces the quota separately
 }

@@ -121,7 +121,7 @@ func TestHealthyShareGroupRarelyListsOffsets(t *testing.T) {
 		require.Zero(k, lists, "while all partitions have records")
 		lists, fetches := during(func() {})
 		require.Positive(k, lists)
-		require.LessOrEqual(k, lists, fetches/40, "while idle")
+		require.LessOrEqual(k, lists, fetches/20, "while idle, for open transactions and for full windows")
 		require.Empty(k, p.failed("poll"))
 	})
 }

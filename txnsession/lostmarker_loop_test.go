@@ -154,7 +154,8 @@ func TestClaimWithALostMarkerTakesTheCoordinatorsOutcome(t *testing.T) {
 				require.Equal(o, []string{"first"}, o.visible())
 				fetches := o.cluster.Requests(int16(kmsg.Fetch))
 				bubble.Pass(time.Minute)
-				require.Equal(o, fetches, o.cluster.Requests(int16(kmsg.Fetch)), "the member no longer waits for the claim")
+				const searches = 12 // at most, in a minute; each reads the log once
+				require.LessOrEqual(o, o.cluster.Requests(int16(kmsg.Fetch)), fetches+searches, "the member no longer waits for the claim")
 			})
 		})
 	}
@@ -186,7 +187,10 @@ func TestLookupOfAClaimsMarkerDoesNotDelayOtherClaims(t *testing.T) {
 		o.loop(o.process(), in, nil)
 		o.input("0")
 		bubble.Pass(2 * time.Second)
-		lookups := o.cluster.Inject(txntest.Fault{Key: int16(kmsg.ListTransactions), Node: txntest.AnyNode, Action: txntest.Delay, Times: -1})
+		// The lookup retries until its timeout. A held response would block every other write to its in-memory connection.
+		lookups := o.cluster.Inject(txntest.Fault{
+			Key: int16(kmsg.ListTransactions), Node: txntest.AnyNode, Action: txntest.Answer, Code: kerr.CoordinatorLoadInProgress.Code, Times: -1,
+		})
 		defer lookups.Remove()
 		for i := range 8 {
 			require.Len(o, o.visible(), i+1)

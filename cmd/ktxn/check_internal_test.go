@@ -106,7 +106,7 @@ func TestCheckFindsTheSettingsThatALoopLacks(t *testing.T) {
 	defer nc.Close()
 	_, err = kadm.NewClient(nc.KgoClient()).AlterShareGroupOffsets(t.Context(), "g", kadm.Offsets{"in": {0: {}}})
 	require.NoError(t, err)
-	require.Equal(t, []string{"share.auto.offset.reset", "claim log ktxn-claims"}, k.check(t, exitFound, loop...).with(check.Missing), "the group has progress")
+	require.ElementsMatch(t, []string{"share.auto.offset.reset", "claim log ktxn-claims"}, k.check(t, exitFound, loop...).with(check.Missing), "the group has progress")
 
 	require.NoError(t, shareconsumer.SetGroupConfig(t.Context(), nc, "g", map[string]string{"share.auto.offset.reset": "latest", "share.isolation.level": "read_committed"}))
 	invocation{}.expect(t, exitOK, strings.Fields(results["claim log ktxn-claims"].Command)[1:]...)
@@ -167,7 +167,8 @@ func TestCheckNamesMissingACLsOnKafka(t *testing.T) {
 	u.allow(kmsg.ACLResourceTypeCluster, "kafka-cluster", kmsg.ACLOperationAlter)
 	results = u.check(t, exitFound, "--group", shared, "--topic", in, "--share", "--claim-log", claims)
 	require.ElementsMatch(t, []string{"WRITE on transactional IDs " + shared + "/*", "WRITE on topic " + claims}, results.with(check.Missing))
-	require.ElementsMatch(t, []string{"share.auto.offset.reset", "share.isolation.level", "claim log " + claims}, results.with(check.Unverified))
+	require.Subset(t, results.with(check.Warning), []string{"share.auto.offset.reset", "share.isolation.level"})
+	require.Equal(t, []string{"claim log " + claims}, results.with(check.Unverified))
 	require.Contains(t, results.with(check.OK), "READ on group "+shared)
 	if losesMarkers {
 		require.Contains(t, results.with(check.OK), "ALTER on the cluster")

@@ -76,8 +76,8 @@ func (a *app) claimsCreateCommand() *cobra.Command {
 		Use:   "create",
 		Short: "Create a claim log, or validate an existing one",
 		Long: `Create the topic that makes share groups exactly once: one partition, unlimited
-retention, and the replication of the transaction log. The members of a new group
-do that themselves if they may. An existing topic is only validated.`,
+retention, and the replication of the transaction log. The members of a new
+group do that themselves if they may. An existing topic is only validated.`,
 		Args: cobra.NoArgs,
 	}
 	topic := addClaimLogFlag(cmd)

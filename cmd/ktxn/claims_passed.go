@@ -96,8 +96,8 @@ func (a *app) claimsSkipCommand() *cobra.Command {
 		verb:  "skip",
 		short: "Confirm that a share group's offsets were moved forward",
 		long: `Record that no member may deliver a record below the group's start offsets in
-TOPIC, or in the given partitions of it. That includes the records that Kafka has
-dropped. Stop the members and move the group's offsets first.`,
+TOPIC, or in the given partitions of it. That includes the records that Kafka
+has dropped. Stop the members and move the group's offsets first.`,
 		outcome: "never deliver",
 		mark:    shareconsumer.MarkSkipped,
 	})

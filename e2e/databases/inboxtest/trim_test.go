@@ -293,6 +293,9 @@ func TestTrimOnKafkaNeedsOnlyTheLoopsACLs(t *testing.T) {
 			require.ErrorIs(t, err, kerr.GroupAuthorizationFailed)
 
 			allow(kmsg.ACLResourceTypeGroup, kmsg.ACLOperationRead, k.group)
+			if isShare {
+				allow(kmsg.ACLResourceTypeGroup, kmsg.ACLOperationDescribeConfigs, k.group)
+			}
 			allow(kmsg.ACLResourceTypeTopic, kmsg.ACLOperationRead, k.in, "ktxn-claims")
 			allow(kmsg.ACLResourceTypeTopic, kmsg.ACLOperationWrite, k.letters, "ktxn-claims")
 			allow(kmsg.ACLResourceTypeTransactionalId, kmsg.ACLOperationWrite, k.group+"/*")

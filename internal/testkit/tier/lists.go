@@ -54,7 +54,7 @@ var longTests = list{
 		"TestOutageCausesNoDeadLetters",
 		"TestPrefetchedLastDeliveriesOutliveTheirLocks",
 		"TestSlowBacklogDoesNotDelayALivePartition",
-		"TestSearchForDroppedRecordsNeedsAQuotaOfThreeTimesTheInput",
+		"TestSearchForDroppedRecordsFitsAQuotaNearTheInputRate",
 		"TestShareLoopGetsPastAThousandBadRecordsInARow",
 		"TestSharePartitionThatFailsInPartDelaysNoOther",
 		"TestSlowProgressOnABacklogIsHealthy",
@@ -83,7 +83,6 @@ var longTests = list{
 	"shareconsumer": {"TestExactlyOnce", "TestTrimmedLogRetainsCommittedClaims"},
 	"internal/share/claimlog": {
 		"TestEachRuleIsNeeded",
-		"TestHeldFloorCommitsNoRecordTwice",
 		"TestOneRecordIsCommittedOnceInEveryOrder",
 	},
 	"cmd/ktxn": {
