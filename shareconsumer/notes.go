@@ -99,7 +99,7 @@ func (n *notes) startWriting() {
 	if n.isWriting || pr.life.Err() != nil {
 		return
 	}
-	recs := slices.DeleteFunc(n.waiting, hasResult)
+	recs := n.waiting // even those whose lock is lost by now, which may have been their last
 	n.waiting = nil
 	if len(recs) == 0 {
 		return
@@ -141,10 +141,15 @@ func (n *notes) written(recs []*lockedRecord, err error) {
 	if err != nil && !pr.isClosing() {
 		pr.pollErr = err
 	}
-	if slices.ContainsFunc(n.waiting, func(r *lockedRecord) bool { return !needsLeader(r) }) {
-		n.startWriting() // no request to a leader will ask for it
-	}
+	n.writeUnasked()
 	cl.txns.resume()
+}
+
+// writeUnasked starts to write a note if a record awaits one that no request to a leader will ask for. mu is held.
+func (n *notes) writeUnasked() {
+	if slices.ContainsFunc(n.waiting, func(r *lockedRecord) bool { return hasResult(r) || !needsLeader(r) }) {
+		n.startWriting()
+	}
 }
 
 // needsLeader reports whether a record's mark must be sent to the partition's leader.

@@ -305,3 +305,81 @@ func TestDroppedBatchAboveTheDecompressionLimitWaitsForAHigherOne(t *testing.T) 
 		require.Equal(t, []string{large}, s.acceptAll(s.member()))
 	})
 }
+
+// A record that arrives between two of the start-up's requests must not look like one that a predecessor has finished.
+func TestRecordsThatArriveDuringTheFirstStartAreProtected(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.choose("share.auto.offset.reset", "earliest")
+		require.NoError(t, shareconsumer.CreateClaimLog(t.Context(), s.Client, shopLog, nil))
+		s.order(1)
+		s.moveTo(0)
+		producer := s.Kgo()
+		for _, key := range []kmsg.Key{kmsg.ListOffsets, kmsg.DescribeShareGroupOffsets} {
+			s.Cluster.Inject(txntest.Fault{Key: int16(key), Node: txntest.AnyNode, Times: -1, Action: txntest.Delay, Delay: time.Second})
+		}
+		producing, stop := context.WithCancel(t.Context())
+		var producers sync.WaitGroup
+		producers.Go(func() {
+			for producer.ProduceSync(producing, bubble.Order("later")).FirstErr() == nil {
+				bubble.Pass(300 * time.Millisecond)
+			}
+		})
+		deliveries := 0
+		s.pollFor(2*time.Minute, s.member(), func(r *shareconsumer.Record) {
+			stop()
+			if r.Offset == 0 && r.DeliveryCount() <= 5 {
+				r.Ack(kgo.AckRelease)
+				return
+			}
+			if r.Offset == 0 {
+				deliveries++
+			}
+			accept(r)
+		})
+		stop()
+		producers.Wait()
+		require.Equal(t, 1, deliveries, "the dropped record comes back")
+	})
+}
+
+func TestPartitionThatTheGroupHasNeverReadNeedsNoDecision(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.drop(1)
+		_, err := s.admin.CreatePartitions(t.Context(), 1, "orders")
+		require.NoError(t, err)
+		require.NoError(t, shareconsumer.MarkDropped(t.Context(), s.process(), shopLog, shopGroup, "orders"))
+		require.ErrorContains(t, shareconsumer.MarkSkipped(t.Context(), s.process(), shopLog, shopGroup, "orders", 1), "no start offset for partition 1")
+	})
+}
+
+func TestMarkOfARecoveredRecordFailsAfterClose(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		dropped := s.drop(1)
+		reported := make(chan error, 1)
+		c := s.member(shareconsumer.OnAcks(func(results shareconsumer.AckResults) { reported <- results.FirstErr() }))
+		r := s.next(c)
+		require.NoError(t, c.Close(t.Context()))
+		accept(r)
+		require.Equal(t, dropped, s.acceptAll(s.member()))
+		require.Len(t, reported, 1)
+		require.ErrorIs(t, <-reported, shareconsumer.ErrClosed)
+	})
+}
+
+// The mark waits behind a fetch, whose connection then breaks.
+func TestRecordStaysFinishedIfItsMarkCannotBeSent(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.order(2)
+		c := s.member()
+		r := s.next(c)
+		s.next(c)
+		fetches := s.Cluster.Inject(txntest.Fault{Key: int16(kmsg.ShareFetch), Node: txntest.AnyNode, Action: txntest.CutAfter, Delay: 5 * time.Second})
+		require.Empty(t, s.pollFor(time.Second, c, accept))
+		require.Equal(t, 1, fetches.Hits())
+		accept(r)
+		results, err := c.FlushAcks(s.Within(time.Minute))
+		require.NoError(t, err)
+		require.Error(t, results.FirstErr())
+		require.Equal(t, []string{"1"}, s.acceptAll(c), "only the record without a mark")
+	})
+}

@@ -131,6 +131,13 @@ func (t *transactions) marked(r *lockedRecord) {
 // writeNote starts to write the note that marks are waiting for, unless one is being written. mu is held.
 func (t *transactions) writeNote() { t.claims.notes.startWriting() }
 
+// marksFailed notes the records whose marks can no longer be sent, so that they stay finished. mu is held.
+func (t *transactions) marksFailed() {
+	if t.claims != nil {
+		t.claims.notes.writeUnasked()
+	}
+}
+
 // isWritingNote reports whether marks will get their note without another call of writeNote. mu is held.
 func (t *transactions) isWritingNote() bool { return t.claims != nil && t.claims.notes.isWriting }
 

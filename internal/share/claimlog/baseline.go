@@ -30,7 +30,10 @@ func (l *Log) storeBaselines(ctx context.Context, ps *Positions, names map[Parti
 	isNewGroup := len(ps.starts) == 0 && len(names) > 0
 	var start string
 	if len(unread) > 0 || isNewGroup {
-		start = groupconfig.NewReader(l.tc, l.group).OffsetReset(ctx)
+		var err error
+		if start, err = groupconfig.NewReader(l.tc, l.group).ChosenOffsetReset(ctx); err != nil {
+			return err
+		}
 	}
 	mustPin := isNewGroup && start == groupconfig.Latest
 	switch {
@@ -86,7 +89,7 @@ func (l *Log) knownBaselines(ps *Positions, names map[Partition]string) (baselin
 		}
 		switch {
 		case at.Start >= 0 && hasClaims:
-			baselines[p] = max(at.Start, had.Start)
+			baselines[p] = max(ps.passed(p), had.Start)
 		case at.Start >= 0 && at.Finished > at.Start:
 			baselines[p] = min(end, at.Finished+maxUnfinished)
 		case at.Start >= 0:

@@ -192,7 +192,7 @@ func (l *Log) inspectGroup(ctx context.Context, seen *contents) (*GroupStatus, e
 
 // addGaps sets the Gaps of g's partitions. As in a survey, it reads the log after the group's positions.
 func (l *Log) addGaps(ctx context.Context, g *GroupStatus, topics []string) error {
-	ps, err := l.positions(ctx, topics, tooSmall, nil)
+	ps, err := l.positions(ctx, topics, nil)
 	if err == nil {
 		err = l.ReadToEnd(ctx)
 	}
@@ -201,8 +201,7 @@ func (l *Log) addGaps(ctx context.Context, g *GroupStatus, topics []string) erro
 	}
 	for i, row := range g.Partitions {
 		p := Partition{row.TopicID, row.Partition}
-		at, _ := ps.progress(p)
-		g.Partitions[i].Gaps = l.view.unclaimedGaps(l.group, p, max(at.Start, ps.idleAt(p)))
+		g.Partitions[i].Gaps = l.view.unclaimedGaps(l.group, p, ps.passed(p))
 	}
 	return nil
 }

@@ -38,30 +38,25 @@ func (ps *Positions) progress(p Partition) (_ Progress, isListed bool) {
 	return now, true
 }
 
-// bias says how [Progress].Finished errs. It is computed from the group's lag and the partition's end offset,
-// which take separate requests, and records may arrive in between.
-type bias uint8
-
-const (
-	tooSmall bias = iota // the end offsets are read first
-	tooLarge             // the lag is read first
-)
-
 // positions queries the group's positions in topics. If only is not empty, the coordinator reports just those partitions.
-func (l *Log) positions(ctx context.Context, topics []string, b bias, only map[string][]int32) (_ *Positions, err error) {
+//
+// [Progress].Finished is computed from the partition's end offset and the group's lag, which take separate requests.
+// The end offsets are read first, so records that arrive in between make it too small, and never count as finished.
+func (l *Log) positions(ctx context.Context, topics []string, only map[string][]int32) (_ *Positions, err error) {
 	l.mu.Lock()
 	ps := &Positions{topics: topics, generation: l.view.Generation(l.group)}
 	l.mu.Unlock()
-	if b == tooSmall {
-		ps.ends, err = l.listOffsets(ctx, topics, request.Latest)
-	}
+	ps.ends, err = l.listOffsets(ctx, topics, request.Latest)
 	if err == nil {
 		ps.starts, err = l.starts(ctx, only)
 	}
-	if err == nil && b == tooLarge {
-		ps.ends, err = l.listOffsets(ctx, topics, request.Latest)
-	}
 	return ps, err
+}
+
+// atMost returns ps with newer end offsets, so that [Progress].Finished is too large if it is wrong.
+func (l *Log) atMost(ctx context.Context, ps Positions) (_ *Positions, err error) {
+	ps.ends, err = l.listOffsets(ctx, ps.topics, request.Latest)
+	return &ps, err
 }
 
 // starts queries the coordinator for the start offset and lag of the given partitions, or of all that the group lists.

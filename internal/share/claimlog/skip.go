@@ -34,22 +34,24 @@ func raiseToStart(ctx context.Context, l *Log, kind offsetKind, input string, pa
 	if len(names) == 0 {
 		return fmt.Errorf("topic %q does not exist, or may not be described", input)
 	}
-	starts, err := l.starts(ctx, nil)
+	ps, err := l.positions(ctx, []string{input}, nil)
 	if err != nil {
 		return err
 	}
 	raised := make(map[Partition]int64)
-	missing := slices.Clone(partitions) // those for which no start offset is known
+	missing := slices.Clone(partitions) // those whose start offset is needed, and unknown
 	for p := range names {
-		at, isListed := starts[p]
 		switch {
 		case len(partitions) > 0 && !slices.Contains(partitions, p.Index):
-		case isListed && at.start >= 0:
-			raised[p] = at.start
+		case ps.passed(p) >= 0:
+			raised[p] = ps.passed(p)
 			missing = slices.DeleteFunc(missing, func(i int32) bool { return i == p.Index })
-		default:
+		case ps.starts[p].err != nil:
 			missing = append(missing, p.Index)
 		}
+	}
+	if len(raised) == 0 && len(missing) == 0 { // the group has not read the topic at all
+		missing = []int32{0}
 	}
 	if len(missing) > 0 {
 		return fmt.Errorf("%w for partition %d of topic %q; reset the group's offsets first, or retry when the partition has a leader", errNoStart, slices.Min(missing), input)

@@ -3,7 +3,10 @@ package groupconfig
 
 import (
 	"context"
+	"errors"
+	"fmt"
 
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
@@ -39,10 +42,25 @@ const (
 // without the DESCRIBE_CONFIGS ACL.
 //
 // Callers need it for a partition that the group has not read yet. With earliest, the group will deliver the records
-// that are already there, so they count as backlog, and the claim log's baseline is the start of the partition.
+// that are already there, so they count as backlog.
 func (r Reader) OffsetReset(ctx context.Context) string {
 	settings, _ := r.Describe(ctx, offsetReset.name)
 	return transport.Text(settings[offsetReset.name].Value)
+}
+
+// ChosenOffsetReset is OffsetReset for callers that store what follows from it. It returns "" only if the ACL is
+// missing or nobody has chosen the setting. A broker that has yet to learn of the choice reports Kafka's default.
+func (r Reader) ChosenOffsetReset(ctx context.Context) (string, error) {
+	settings, err := r.Describe(ctx, offsetReset.name)
+	switch {
+	case errors.Is(err, kerr.GroupAuthorizationFailed):
+		return "", nil
+	case err != nil:
+		return "", fmt.Errorf("reading where the share group starts: %w", err)
+	case !offsetReset.isChosen(settings):
+		return "", nil
+	}
+	return transport.Text(settings[offsetReset.name].Value), nil
 }
 
 // ReadCommitted is the value of share.isolation.level with which a group omits aborted records.
