@@ -28,10 +28,10 @@ import (
 //
 // protocol.mu guards a windowWatch.
 type windowWatch struct {
+	windowState
+
 	misses     int  // fetches without a record since the last check; one that was not full counts for all partitions
 	hasRecords bool // a fetch has acquired records since the last check
-
-	windowState
 
 	err error // the report, for as long as the partition is stalled
 }

@@ -2,13 +2,11 @@ package sharesink_test
 
 import (
 	"fmt"
-	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/sharesink"
 )
@@ -79,13 +77,4 @@ func TestRestartsLoseARecordOnlyWithoutAClaimLog(t *testing.T) {
 		k.eventually(func() bool { return len(k.read(k.out)) == kept }, "the rest is mirrored")
 		require.NoError(k, w.stop())
 	})
-}
-
-// fetchCounter counts the reads of the claim log.
-type fetchCounter struct{ atomic.Int64 }
-
-func (c *fetchCounter) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, _ error) {
-	if key == kmsg.Fetch.Int16() {
-		c.Add(1)
-	}
 }

@@ -83,9 +83,13 @@ func (g *shareGroup) startOffset(part sharePart) (offset int64, ok bool) {
 // readToEnd adds the aborted batches up to the last stable offset, and reports whether it could read them.
 func (a *abortedBatches) readToEnd(part sharePart, node *node) bool {
 	p := kmsg.NewFetchRequestTopicPartition()
-	p.Partition, p.FetchOffset, p.PartitionMaxBytes = part.partition, a.next, math.MaxInt32
+	p.Partition = part.partition
+	p.FetchOffset = a.next
+	p.PartitionMaxBytes = math.MaxInt32
 	req := kmsg.NewPtrFetchRequest()
-	req.Version, req.IsolationLevel, req.MaxBytes = 13, 1, math.MaxInt32
+	req.Version = 13
+	req.IsolationLevel = 1
+	req.MaxBytes = math.MaxInt32
 	req.Topics = []kmsg.FetchRequestTopic{{TopicID: part.topic, Partitions: []kmsg.FetchRequestTopicPartition{p}}}
 	resp, err := node.admin.call(req)
 	if err != nil {

@@ -37,8 +37,9 @@ const maxPassedRecords = 10_000
 const maxShownRanges = 10
 
 func (p passedRecords) String() string {
-	var texts []string
-	for _, r := range p.Offsets[:min(len(p.Offsets), maxShownRanges)] {
+	shown := p.Offsets[:min(len(p.Offsets), maxShownRanges)]
+	texts := make([]string, 0, len(shown))
+	for _, r := range shown {
 		text := strconv.FormatInt(r.First, 10)
 		if r.Last > r.First {
 			text += "-" + strconv.FormatInt(r.Last, 10)

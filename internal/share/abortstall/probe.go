@@ -90,7 +90,8 @@ func (p *Probe) send(ctx context.Context, req kmsg.Request, code func(kmsg.Respo
 // Locate returns the place of one offset in each partition.
 func (p *Probe) Locate(ctx context.Context, offsets map[Partition]int64) (map[Partition]Place, error) {
 	req := kmsg.NewPtrShareAcknowledgeRequest()
-	req.GroupID, req.MemberID, req.ShareSessionEpoch = &p.group, &p.memberID, p.epoch
+	req.GroupID, req.MemberID = &p.group, &p.memberID
+	req.ShareSessionEpoch = p.epoch
 	byTopic := make(map[[16]byte][]kmsg.ShareAcknowledgeRequestTopicPartition)
 	names := make(map[[16]byte]string)
 	for part, offset := range offsets {
