@@ -44,6 +44,7 @@ func TestClaimsSkipAndRecoverDecideWhatBecomesOfPassedRecords(t *testing.T) {
 
 		decided := k.ktxn(exitOK, "claims", "skip", log, group, k.input, "0", "--yes", "-o", "json")
 		require.Equal(t, []passedDecision{{topic, group, []passedRecords{skipped}, false}}, decodeLines[passedDecision](t, decided.stdout))
+		require.Equal(t, []passedRecords{recovered}, k.claimStatus(exitFound, log, group).Group.WithoutClaim)
 		require.Contains(t, k.ktxn(exitOK, "claims", "recover", log, group, k.input, "--yes").stdout, "offsets 1 of partition 1")
 		_, stopAfter = k.startLoop(source)
 		stopAfter(1)
