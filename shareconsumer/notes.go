@@ -16,7 +16,7 @@ import (
 //
 // A record that is accepted or rejected outside a transaction is noted before its mark is sent. In the opposite order,
 // a crash in between would leave a record that the group has passed without a trace. It would come back, or stop the
-// next member as if an operator had skipped it.
+// next member as if an operator had skipped it. The note finishes the record, so its result is that of the mark.
 type notes struct {
 	claims *claims
 
@@ -96,12 +96,16 @@ func (n *notes) marked(r *lockedRecord) {
 // startWriting starts to write a note of the waiting records, unless one is being written. mu is held.
 func (n *notes) startWriting() {
 	pr := n.claims.proto
-	if n.isWriting || pr.life.Err() != nil {
+	if n.isWriting {
 		return
 	}
 	recs := n.waiting // even those whose lock is lost by now, which may have been their last
 	n.waiting = nil
 	if len(recs) == 0 {
+		return
+	}
+	if pr.life.Err() != nil {
+		n.settle(recs, ErrClosed)
 		return
 	}
 	offsets := make(map[claimlog.Partition]claimlog.Ranges)
@@ -115,10 +119,7 @@ func (n *notes) startWriting() {
 	pr.work.Go(func() { n.written(recs, n.claims.log.Note(pr.life, offsets)) })
 }
 
-// hasResult reports whether a marked record's acknowledgement has ended, as when its share session is lost.
-func hasResult(r *lockedRecord) bool { return r.stage != marked }
-
-// written lets the marks of recs be sent, or fails them with the error of their note. mu is not held.
+// written takes the result of a note. mu is not held.
 func (n *notes) written(recs []*lockedRecord, err error) {
 	cl, pr := n.claims, n.claims.proto
 	pr.mu.Lock()
@@ -126,34 +127,42 @@ func (n *notes) written(recs []*lockedRecord, err error) {
 	n.isWriting = false
 	cl.hasFinished = cl.hasFinished || err == nil
 	cl.txns.writeFault.note(err)
-	for p, ofPartition := range byPartition(slices.DeleteFunc(recs, hasResult)) {
-		for _, r := range ofPartition {
-			r.awaitsNote = false
-		}
-		if err != nil {
-			pr.failAcks(p, p.withdraw(ofPartition), err)
-			continue
-		}
-		for _, a := range ackRanges(slices.DeleteFunc(ofPartition, needsLeader)) {
-			pr.finishAck(p, a, nil)
-		}
-	}
+	n.settle(recs, err)
 	if err != nil && !pr.isClosing() {
 		pr.pollErr = err
 	}
-	n.writeUnasked()
+	if slices.ContainsFunc(n.waiting, needsOnlyNote) {
+		n.startWriting() // no request to a leader will ask for it
+	}
 	cl.txns.resume()
 }
 
-// writeUnasked starts to write a note if a record awaits one that no request to a leader will ask for. mu is held.
-func (n *notes) writeUnasked() {
-	if slices.ContainsFunc(n.waiting, func(r *lockedRecord) bool { return hasResult(r) || !needsLeader(r) }) {
-		n.startWriting()
+// settle lets the marks of recs be sent, or fails them with the error of their note. mu is held.
+func (n *notes) settle(recs []*lockedRecord, err error) {
+	pr := n.claims.proto
+	for p, ofPartition := range byPartition(recs) {
+		var finished, forLeader []*lockedRecord
+		for _, r := range ofPartition {
+			r.awaitsNote = false
+			r.isNoted = err == nil
+			switch {
+			case needsOnlyNote(r):
+				finished = append(finished, r)
+			case r.stage == marked:
+				forLeader = append(forLeader, r)
+			}
+		}
+		for _, a := range ackRanges(finished) {
+			pr.finishAck(p, a, err)
+		}
+		if err != nil {
+			pr.failAcks(p, p.withdraw(forLeader), err)
+		}
 	}
 }
 
-// needsLeader reports whether a record's mark must be sent to the partition's leader.
-func needsLeader(r *lockedRecord) bool { return !r.from.needsNoLock }
+// needsOnlyNote reports whether no leader will get a record's mark.
+func needsOnlyNote(r *lockedRecord) bool { return r.from.needsNoLock || r.isUnsendable }
 
 // close writes the gaps and the redelivered offsets that are left. mu is not held.
 func (n *notes) close(ctx context.Context) error {

@@ -379,7 +379,29 @@ func TestRecordStaysFinishedIfItsMarkCannotBeSent(t *testing.T) {
 		accept(r)
 		results, err := c.FlushAcks(s.Within(time.Minute))
 		require.NoError(t, err)
-		require.Error(t, results.FirstErr())
+		require.Len(t, results, 1)
+		require.NoError(t, results.FirstErr())
 		require.Equal(t, []string{"1"}, s.acceptAll(c), "only the record without a mark")
 	})
+}
+
+// An application may act on a record only after its mark has succeeded, and rely on its return otherwise.
+func TestRecordReturnsExactlyIfItsMarkFails(t *testing.T) {
+	for name, opts := range map[string][]shareconsumer.Opt{"with a claim log": {shareconsumer.ClaimLog(shopLog)}, "without one": nil} {
+		t.Run(name, func(t *testing.T) {
+			inShop(t, func(t *testing.T, s *shop) {
+				s.order(1)
+				c := s.plain(s.Client, opts...)
+				r := s.next(c)
+				bubble.Pass(40 * time.Second) // the lock expires
+				accept(r)
+				results, err := c.FlushAcks(s.Within(time.Minute))
+				require.NoError(t, err)
+				require.Len(t, results, 1)
+				hasFailed := results.FirstErr() != nil
+				require.Equal(t, opts == nil, hasFailed)
+				require.Equal(t, hasFailed, len(s.acceptAll(c)) == 1)
+			})
+		})
+	}
 }

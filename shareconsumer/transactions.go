@@ -131,11 +131,12 @@ func (t *transactions) marked(r *lockedRecord) {
 // writeNote starts to write the note that marks are waiting for, unless one is being written. mu is held.
 func (t *transactions) writeNote() { t.claims.notes.startWriting() }
 
-// marksFailed notes the records whose marks can no longer be sent, so that they stay finished. mu is held.
-func (t *transactions) marksFailed() {
-	if t.claims != nil {
-		t.claims.notes.writeUnasked()
+// finishByNote leaves the result of marks that cannot be sent to the note that they await. mu is held.
+func (t *transactions) finishByNote(recs []*lockedRecord) {
+	for _, r := range recs {
+		r.isUnsendable = true
 	}
+	t.writeNote()
 }
 
 // isWritingNote reports whether marks will get their note without another call of writeNote. mu is held.
