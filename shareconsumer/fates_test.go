@@ -349,7 +349,7 @@ func TestUnfinishedLastDeliveryIsReported(t *testing.T) {
 		},
 		"not if it is committed after its lock expired": func(p *program) {
 			p.begin(p.inDelivery(5))
-			p.work(31 * time.Second)
+			p.work(39 * time.Second) // almost always with a search for dropped records after the expiry
 			p.commit()
 			p.close()
 			p.logged()
