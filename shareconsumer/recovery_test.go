@@ -216,6 +216,38 @@ func TestSkippedRecordsStopTheMembersUntilSomebodyDecides(t *testing.T) {
 	}
 }
 
+// The move makes Kafka forget that the later records are finished, as a rewind does.
+func TestStuckRecordCanBeSkippedBelowFinishedOnes(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.order(10)
+		c := s.member(shareconsumer.AutoRenew())
+		s.pollFor(10*time.Second, c, func(r *shareconsumer.Record) {
+			if r.Offset != 2 {
+				accept(r)
+			}
+		})
+		require.NoError(t, c.Close(t.Context()))
+		s.moveTo(3)
+		c = s.member()
+		require.ErrorContains(t, s.firstError(c), "ktxn claims skip")
+
+		require.NoError(t, shareconsumer.MarkSkipped(t.Context(), s.Client, shopLog, shopGroup, "orders"))
+		later := s.order(1)
+		require.Equal(t, later, s.acceptAll(c))
+	})
+}
+
+func TestRewindToAnEarlierSkipIsStillARewind(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.drop(1)
+		require.NoError(t, shareconsumer.MarkSkipped(t.Context(), s.Client, shopLog, shopGroup, "orders"))
+		s.order(5)
+		s.acceptAll(s.member())
+		s.moveTo(1)
+		require.ErrorContains(t, s.firstError(s.member()), "call BumpGeneration")
+	})
+}
+
 func TestDroppedRecordCanBeSkipped(t *testing.T) {
 	inShop(t, func(t *testing.T, s *shop) {
 		s.drop(1)

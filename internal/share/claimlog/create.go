@@ -141,7 +141,7 @@ func BumpGeneration(ctx context.Context, tc *transport.Client, topic, group stri
 	next := generation + 1
 	record := Record{Checkpoint: map[string]Done{group: {Generation: next}}}
 	l.mu.Lock()
-	for _, kind := range []offsetKind{verifiedOffsets, redeliveredOffsets} {
+	for _, kind := range offsetKinds {
 		if _, isStored := l.view.done[kind.nameFor(group)]; isStored {
 			record.Checkpoint[kind.nameFor(group)] = Done{Generation: next}
 		}

@@ -56,6 +56,16 @@ func (v *View) Redelivered(group string, p Partition) (int64, bool) {
 	return v.offsetOf(redeliveredOffsets, group, p)
 }
 
+// MovedRecord returns the part that the records of MarkSkipped and MarkDropped have in common.
+func MovedRecord(group string, to map[Partition]int64) Record {
+	return movedOffsets.record(group, 0, to)
+}
+
+// Moved returns the group's moved offset.
+func (v *View) Moved(group string, p Partition) (int64, bool) {
+	return v.offsetOf(movedOffsets, group, p)
+}
+
 // NoteRecord returns the record that Log.Note writes.
 func NoteRecord(group string, offsets map[Partition]Ranges) Record {
 	return Record{Checkpoint: noteOf(group, 0, offsets)}

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -68,9 +67,7 @@ func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*S
 func (v *View) groups() []string {
 	var groups []string
 	for name := range v.done {
-		if !strings.HasPrefix(name, string(redeliveredOffsets)) {
-			groups = append(groups, strings.TrimPrefix(name, string(verifiedOffsets)))
-		}
+		groups = append(groups, groupIn(name))
 	}
 	slices.Sort(groups)
 	return slices.Compact(groups)

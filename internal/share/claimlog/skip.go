@@ -3,6 +3,7 @@ package claimlog
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
@@ -20,7 +21,7 @@ func MarkDropped(ctx context.Context, tc *transport.Client, topic, group, input 
 	return raiseToStart(ctx, New(tc, topic, group), redeliveredOffsets, input, partitions)
 }
 
-// raiseToStart opens l, raises one kind of the group's offsets to its start offsets, and closes l.
+// raiseToStart opens l, raises the group's moved offsets and those of another kind to its start offsets, and closes l.
 func raiseToStart(ctx context.Context, l *Log, kind offsetKind, input string, partitions []int32) error {
 	defer func() { _ = l.Close(ctx, false) }()
 	generation, err := l.openInitialized(ctx)
@@ -56,5 +57,7 @@ func raiseToStart(ctx context.Context, l *Log, kind offsetKind, input string, pa
 	if len(missing) > 0 {
 		return fmt.Errorf("%w for partition %d of topic %q; reset the group's offsets first, or retry when the partition has a leader", errNoStart, slices.Min(missing), input)
 	}
-	return l.write(ctx, kind.record(l.group, generation, raised).Encode())
+	record := kind.record(l.group, generation, raised)
+	maps.Copy(record.Checkpoint, movedOffsets.record(l.group, generation, raised).Checkpoint)
+	return l.write(ctx, record.Encode())
 }

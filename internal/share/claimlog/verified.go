@@ -1,5 +1,7 @@
 package claimlog
 
+import "strings"
+
 // A group drops a record at its delivery limit, and then moves past it. The record is found by its
 // missing claim, unless a checkpoint has raised the floor over it. So a group has a
 // verified offset in each partition: between its baseline and there, every offset is done or
@@ -8,6 +10,9 @@ package claimlog
 // Kafka does not show whether the group has dropped a record or an operator has skipped it. But a dropped record was
 // delivered at least twice. So a group also has a redelivered offset in each partition: no member has received a
 // second delivery at or above it.
+//
+// A move makes Kafka forget which offsets above the new start were finished, so a move past one stuck record looks
+// like a rewind. A group therefore has a moved offset too: the start to which an operator has said that it went forward.
 
 // offsetKind is a kind of offset that the log stores for each of a group's partitions. Checkpoints list those offsets as
 // the floors of a pseudo-group, whose name is the kind followed by the group's. The digits are versions.
@@ -19,7 +24,21 @@ type offsetKind string
 const (
 	verifiedOffsets    offsetKind = "\x00verified1\x00"
 	redeliveredOffsets offsetKind = verifiedOffsets + "\x00redelivered1\x00"
+	movedOffsets       offsetKind = verifiedOffsets + "\x00moved1\x00"
 )
+
+// offsetKinds lists a kind before any that is its prefix.
+var offsetKinds = []offsetKind{redeliveredOffsets, movedOffsets, verifiedOffsets}
+
+// groupIn returns the group that a checkpoint's group or pseudo-group belongs to.
+func groupIn(name string) string {
+	for _, kind := range offsetKinds {
+		if group, isOfKind := strings.CutPrefix(name, string(kind)); isOfKind {
+			return group
+		}
+	}
+	return name
+}
 
 func (k offsetKind) nameFor(group string) string { return string(k) + group }
 
