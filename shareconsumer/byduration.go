@@ -10,13 +10,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
+	"github.com/ktxn/ktxn/internal/share/groupconfig"
 )
 
 // With share.auto.offset.reset=by_duration, a group has no start offset in a partition until that has a record which
 // is recent enough. Kafka fails the partition's fetches with OFFSET_NOT_AVAILABLE meanwhile. Nothing is wrong, although
 // the code's description speaks of a leader election.
-
-const offsetResetSetting = "share.auto.offset.reset"
 
 // offsetReset is what the consumer knows of the group's share.auto.offset.reset. It is read only while fetches keep
 // failing with OFFSET_NOT_AVAILABLE, and at most once a minute. protocol.mu guards it.
@@ -42,7 +41,7 @@ func (pr *protocol) causeOf(p *sharePartition, err error) error {
 	case reset.isByDuration:
 		return nil
 	case reset.isDenied:
-		return fmt.Errorf("cannot read %s without the DESCRIBE_CONFIGS ACL on the group; if it is by_duration, the partition only has no record that is recent enough: %w", offsetResetSetting, err)
+		return fmt.Errorf("cannot read %s without the DESCRIBE_CONFIGS ACL on the group; if it is by_duration, the partition only has no record that is recent enough: %w", groupconfig.Start.Name, err)
 	}
 	return err
 }
@@ -51,11 +50,11 @@ func (pr *protocol) causeOf(p *sharePartition, err error) error {
 func (pr *protocol) learnOffsetReset() {
 	ctx, cancel := context.WithTimeout(pr.closing, query.CheckTimeout)
 	defer cancel()
-	settings, err := pr.settings.Describe(ctx, offsetResetSetting)
+	settings, err := pr.settings.Describe(ctx, groupconfig.Start.Name)
 	pr.mu.Lock()
 	defer pr.mu.Unlock()
 	pr.offsetReset.isDenied = errors.Is(err, kerr.GroupAuthorizationFailed)
-	if value := settings[offsetResetSetting].Value; value != nil {
+	if value := settings[groupconfig.Start.Name].Value; value != nil {
 		pr.offsetReset.isByDuration = strings.HasPrefix(*value, "by_duration")
 	}
 }

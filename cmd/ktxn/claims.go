@@ -266,15 +266,24 @@ func (a *app) inspectStoppedGroup(ctx context.Context, topic, group string) (*cl
 func requireStoppedShareGroup(ctx context.Context, c *cluster, group string) error {
 	ctx, cancel := withClaimLogTimeout(ctx)
 	defer cancel()
+	n, err := countShareMembers(ctx, c, group)
+	switch {
+	case errors.Is(err, kerr.GroupIDNotFound):
+		return nil
+	case n > 0:
+		return fmt.Errorf("share group %q still has members (%d); stop them and reset its offsets first, or wait for the session of a killed one to time out", group, n)
+	}
+	return err
+}
+
+// countShareMembers returns how many members a share group has. It fails if the group does not exist.
+func countShareMembers(ctx context.Context, c *cluster, group string) (int, error) {
 	groups, err := coordquery.Retry(ctx, func() (kadm.DescribedShareGroups, error) { return c.adm.DescribeShareGroups(ctx, group) })
-	if err == nil && !errors.Is(groups[group].Err, kerr.GroupIDNotFound) {
+	if err == nil {
 		err = groups[group].Err
 	}
 	if err != nil {
-		return fmt.Errorf("describing share group %q: %w", group, door.Of(c.nc).NameRelease(ctx, -1, kmsg.ShareGroupDescribe, err))
+		return 0, fmt.Errorf("describing share group %q: %w", group, door.Of(c.nc).NameRelease(ctx, -1, kmsg.ShareGroupDescribe, err))
 	}
-	if n := len(groups[group].Members); n > 0 {
-		return fmt.Errorf("share group %q still has members (%d); stop them and reset its offsets first, or wait for the session of a killed one to time out", group, n)
-	}
-	return nil
+	return len(groups[group].Members), nil
 }

@@ -6,10 +6,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
-	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/ktxn/ktxn/cmd/ktxn/internal/coordquery"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/share/abortstall"
@@ -66,17 +63,11 @@ func (a *app) unstall(ctx context.Context, u *unstalling, partitions []int32) er
 
 // requireEmptyShareGroup fails unless a group exists and has no members. A move would create a misspelled group.
 func requireEmptyShareGroup(ctx context.Context, c *cluster, group string) error {
-	groups, err := coordquery.Retry(ctx, func() (kadm.DescribedShareGroups, error) { return c.adm.DescribeShareGroups(ctx, group) })
-	if err == nil {
-		err = groups[group].Err
-	}
-	if err != nil {
-		return fmt.Errorf("describing share group %q: %w", group, door.Of(c.nc).NameRelease(ctx, -1, kmsg.ShareGroupDescribe, err))
-	}
-	if n := len(groups[group].Members); n > 0 {
+	n, err := countShareMembers(ctx, c, group)
+	if n > 0 {
 		return fmt.Errorf("share group %q still has members (%d); stop them first, or wait for the session of a killed one to time out", group, n)
 	}
-	return nil
+	return err
 }
 
 func (a *app) printUnstalling(u unstalling) error {

@@ -125,21 +125,9 @@ func (w *windowWatch) refreshWindow(ctx context.Context, s *Source) {
 func (s *Source) stableEnds(ctx context.Context, partitions []scheduler.IdlePartition) map[scheduler.PartitionID]int64 {
 	ctx, cancel := context.WithTimeout(ctx, query.CheckTimeout)
 	defer cancel()
-	byTopic := make(map[string][]int32)
+	oldest := make(map[scheduler.PartitionID]int64)
 	for _, p := range partitions {
-		byTopic[p.Partition.Topic] = append(byTopic[p.Partition.Topic], p.Partition.Index)
+		oldest[p.Partition] = p.Oldest
 	}
-	resp, _ := request.ListOffsets(request.Latest, request.ReadCommitted, request.Topics(byTopic)...).RequestWith(ctx, s.tc.LookupClient())
-	if resp == nil {
-		return nil
-	}
-	ends := make(map[scheduler.PartitionID]int64)
-	for _, t := range resp.Topics {
-		for _, p := range t.Partitions {
-			if p.ErrorCode == 0 {
-				ends[scheduler.PartitionID{Topic: t.Topic, Index: p.Partition}] = p.Offset
-			}
-		}
-	}
-	return ends
+	return s.listEnds(ctx, request.ReadCommitted, oldest)
 }

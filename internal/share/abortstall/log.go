@@ -70,8 +70,6 @@ func StableEnds(ctx context.Context, tc *transport.Client, leader int32, parts [
 // DeliversAborted reports whether a group is known to have read_uncommitted. Its start offset then rests on an aborted
 // record for as long as a member works on that record.
 func DeliversAborted(ctx context.Context, group groupconfig.Reader) bool {
-	const isolation = "share.isolation.level"
-	settings, err := group.Describe(ctx, isolation)
-	level := settings[isolation].Value
-	return err == nil && level != nil && *level == "read_uncommitted"
+	level, err := group.IsolationLevel(ctx)
+	return err == nil && level == groupconfig.ReadUncommitted
 }

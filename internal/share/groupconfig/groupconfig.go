@@ -44,30 +44,33 @@ const (
 // Callers need it for a partition that the group has not read yet. With earliest, the group will deliver the records
 // that are already there, so they count as backlog.
 func (r Reader) OffsetReset(ctx context.Context) string {
-	settings, _ := r.Describe(ctx, offsetReset.name)
-	return transport.Text(settings[offsetReset.name].Value)
+	settings, _ := r.Describe(ctx, Start.Name)
+	return transport.Text(settings[Start.Name].Value)
 }
 
 // ChosenOffsetReset is OffsetReset for callers that store what follows from it. It returns "" only if the ACL is
 // missing or nobody has chosen the setting. A broker that has yet to learn of the choice reports Kafka's default.
 func (r Reader) ChosenOffsetReset(ctx context.Context) (string, error) {
-	settings, err := r.Describe(ctx, offsetReset.name)
+	settings, err := r.Describe(ctx, Start.Name)
 	switch {
 	case errors.Is(err, kerr.GroupAuthorizationFailed):
 		return "", nil
 	case err != nil:
 		return "", fmt.Errorf("reading where the share group starts: %w", err)
-	case !offsetReset.isChosen(settings):
+	case !Start.IsChosen(settings):
 		return "", nil
 	}
-	return transport.Text(settings[offsetReset.name].Value), nil
+	return transport.Text(settings[Start.Name].Value), nil
 }
 
-// ReadCommitted is the value of share.isolation.level with which a group omits aborted records.
-const ReadCommitted = "read_committed"
+// The values of share.isolation.level. With ReadCommitted, a group omits aborted records.
+const (
+	ReadCommitted   = "read_committed"
+	ReadUncommitted = "read_uncommitted"
+)
 
 // IsolationLevel returns the group's share.isolation.level.
 func (r Reader) IsolationLevel(ctx context.Context) (string, error) {
-	settings, err := r.Describe(ctx, isolationLevel.name)
-	return transport.Text(settings[isolationLevel.name].Value), err
+	settings, err := r.Describe(ctx, isolationLevel.Name)
+	return transport.Text(settings[isolationLevel.Name].Value), err
 }

@@ -19,22 +19,24 @@ import (
 // ErrNotSetUp means that a group may still have a risky default, and that SetUp cannot replace it.
 var ErrNotSetUp = errors.New("the share group is not set up")
 
-// riskyDefault is a setting of a share group whose default makes the group skip records or deliver aborted ones.
-type riskyDefault struct {
-	name     string
+// RiskyDefault is a setting of a share group whose default makes the group skip records or deliver aborted ones.
+type RiskyDefault struct {
+	Name     string
 	standard string // Kafka's default value
-	safe     string // the value that SetUp stores if nobody has chosen one
+	Safe     string // the value that SetUp stores if nobody has chosen one
 }
 
 var (
-	offsetReset    = riskyDefault{"share.auto.offset.reset", Latest, Earliest}
-	isolationLevel = riskyDefault{"share.isolation.level", "read_uncommitted", ReadCommitted}
-	riskyDefaults  = []riskyDefault{offsetReset, isolationLevel}
+	// Start is where a group begins in a partition that it has not read yet.
+	Start          = RiskyDefault{"share.auto.offset.reset", Latest, Earliest}
+	isolationLevel = RiskyDefault{"share.isolation.level", ReadUncommitted, ReadCommitted}
+	// RiskyDefaults lists the settings that SetUp replaces.
+	RiskyDefaults = []RiskyDefault{Start, isolationLevel}
 )
 
-// isChosen reports whether the setting differs from Kafka's default, or is set on the group itself.
-func (d riskyDefault) isChosen(settings query.Settings) bool {
-	setting := settings[d.name]
+// IsChosen reports whether the setting differs from Kafka's default, or is set on the group itself.
+func (d RiskyDefault) IsChosen(settings query.Settings) bool {
+	setting := settings[d.Name]
 	if setting.Value == nil {
 		return false
 	}
@@ -79,23 +81,23 @@ func explainHidden(ctx context.Context, tc *transport.Client, group string, deni
 		return err
 	}
 	return fmt.Errorf("%w, as far as this member can tell: grant it the ACL, or have an administrator run %s and then set AssumeGroupIsSetUp: %w",
-		ErrNotSetUp, commandFor(riskyDefaults), transport.DeniedGroup(denied, kmsg.ACLOperationDescribeConfigs, group))
+		ErrNotSetUp, commandFor(RiskyDefaults), transport.DeniedGroup(denied, kmsg.ACLOperationDescribeConfigs, group))
 }
 
 // replaceDefaults stores the safe value of each risky default that is not chosen in settings.
 func replaceDefaults(ctx context.Context, tc *transport.Client, group string, settings query.Settings) error {
-	var unchosen []riskyDefault
+	var unchosen []RiskyDefault
 	configs := make(map[string]string)
-	for _, d := range riskyDefaults {
-		if !d.isChosen(settings) {
+	for _, d := range RiskyDefaults {
+		if !d.IsChosen(settings) {
 			unchosen = append(unchosen, d)
-			configs[d.name] = d.safe
+			configs[d.Name] = d.Safe
 		}
 	}
 	if len(unchosen) == 0 {
 		return nil
 	}
-	if !offsetReset.isChosen(settings) {
+	if !Start.IsChosen(settings) {
 		hasProgress, err := query.ShareGroupHasProgress(ctx, tc, group)
 		if err != nil {
 			return explainUnsupported(ctx, tc, err)
@@ -117,10 +119,10 @@ func replaceDefaults(ctx context.Context, tc *transport.Client, group string, se
 }
 
 // commandFor returns, in quotes, the command of Kafka's that stores the safe values.
-func commandFor(defaults []riskyDefault) string {
+func commandFor(defaults []RiskyDefault) string {
 	settings := make([]string, len(defaults))
 	for i, d := range defaults {
-		settings[i] = d.name + "=" + d.safe
+		settings[i] = d.Name + "=" + d.Safe
 	}
 	return `"kafka-configs.sh --bootstrap-server HOST:9092 --alter --group GROUP --add-config ` + strings.Join(settings, ",") + `"`
 }

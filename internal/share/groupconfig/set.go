@@ -40,14 +40,14 @@ var errSettingsUnknown = errors.New("the settings are stored, but some broker do
 // someBrokerLags reports whether a broker still has a risky default that configs replace. A member
 // that joined now could skip records. Values are not compared, because brokers normalize them.
 func someBrokerLags(ctx context.Context, tc *transport.Client, group string, configs map[string]string) bool {
-	replaced := slices.DeleteFunc(slices.Clone(riskyDefaults), func(d riskyDefault) bool { return configs[d.name] == "" })
+	replaced := slices.DeleteFunc(slices.Clone(RiskyDefaults), func(d RiskyDefault) bool { return configs[d.Name] == "" })
 	if len(replaced) == 0 {
 		return false
 	}
 	responses, _ := tc.EveryBroker(ctx, query.DescribeConfigsCall(Resource, group)) // the settings are stored in any case
 	return slices.ContainsFunc(responses, func(resp kmsg.Response) bool {
 		settings, _ := query.SettingsOf(resp)
-		return slices.ContainsFunc(replaced, func(d riskyDefault) bool { return settings[d.name].Value != nil && !d.isChosen(settings) })
+		return slices.ContainsFunc(replaced, func(d RiskyDefault) bool { return settings[d.Name].Value != nil && !d.IsChosen(settings) })
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/share/claimlog"
+	"github.com/ktxn/ktxn/internal/share/groupconfig"
 )
 
 func (c *checker) checkLoop(ctx context.Context) {
@@ -136,23 +137,19 @@ func (c *checker) checkDeadLetters(ctx context.Context) {
 // of a group that has progress.
 func (c *checker) checkShareSettings(ctx context.Context) {
 	settings, err := c.settings(ctx, kmsg.ConfigResourceTypeGroupConfig, c.Group)
-	const start = "share.auto.offset.reset"
-	for _, s := range []struct{ name, standard, safe string }{
-		{start, "latest", "earliest"},
-		{"share.isolation.level", "read_uncommitted", "read_committed"},
-	} {
-		set := c.tools.Command("kafka-configs.sh", "--alter", "--group", c.Group, "--add-config", s.name+"="+s.safe)
-		switch value := settingOf(settings, s.name); {
+	for _, s := range groupconfig.RiskyDefaults {
+		set := c.tools.Command("kafka-configs.sh", "--alter", "--group", c.Group, "--add-config", s.Name+"="+s.Safe)
+		switch value := settingOf(settings, s.Name); {
 		case errors.Is(err, kerr.GroupAuthorizationFailed):
-			c.add(s.name, Warning, "missing DESCRIBE_CONFIGS ACL on the group, so members fail unless they have AssumeGroupIsSetUp", c.grant(kmsg.ACLOperationDescribeConfigs, groupResource(c.Group)))
+			c.add(s.Name, Warning, "missing DESCRIBE_CONFIGS ACL on the group, so members fail unless they have AssumeGroupIsSetUp", c.grant(kmsg.ACLOperationDescribeConfigs, groupResource(c.Group)))
 		case err != nil:
-			c.add(s.name, Unverified, err.Error(), "")
-		case value != "" && (value != s.standard || settings[s.name].Source == kmsg.ConfigSourceGroupConfig):
-			c.add(s.name, OK, value, "")
-		case s.name == start && c.hasProgress(ctx):
-			c.add(s.name, Missing, "it was never chosen, and the group has progress; earliest delivers the history of the partitions that it has not read", set)
+			c.add(s.Name, Unverified, err.Error(), "")
+		case s.IsChosen(settings):
+			c.add(s.Name, OK, value, "")
+		case s == groupconfig.Start && c.hasProgress(ctx):
+			c.add(s.Name, Missing, "it was never chosen, and the group has progress; earliest delivers the history of the partitions that it has not read", set)
 		default:
-			c.add(s.name, Unverified, fmt.Sprintf("the first member sets it to %s if it has the ALTER_CONFIGS ACL on the group", s.safe), set)
+			c.add(s.Name, Unverified, fmt.Sprintf("the first member sets it to %s if it has the ALTER_CONFIGS ACL on the group", s.Safe), set)
 		}
 	}
 }
