@@ -2,6 +2,7 @@ package once
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -31,6 +32,7 @@ type job struct {
 	Gaps        bool
 	Table       bool
 	Bursts      bool
+	HaltAt      point // the first order, which is in effect before the worker has a record
 	// HandlerTimeout determines the loop's transaction timeout.
 	HandlerTimeout time.Duration
 }
@@ -54,7 +56,7 @@ const (
 	inTransaction point = "with an open transaction"
 	// betweenWrites is where a loop has written to a partition on the victim, and has another record for it.
 	betweenWrites point = "between two writes to a partition"
-	// inOutage does not halt the worker. A loop's handler fails while it is in effect.
+	// inOutage is no place. While it is in effect, a loop's handler fails, and another worker holds its batch.
 	inOutage point = "in an outage"
 )
 
@@ -80,7 +82,9 @@ func IsWorker() bool { return os.Getenv(jobEnv) != "" }
 func Work() int {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	c := &control{haltAt: nowhere, handOffs: make(chan handOff, 1)}
+	var j job
+	err := json.Unmarshal([]byte(os.Getenv(jobEnv)), &j)
+	c := &control{haltAt: cmp.Or(j.HaltAt, nowhere), handOffs: make(chan handOff, 1)}
 	c.changed = sync.NewCond(&c.mu)
 	go func() {
 		for orders := bufio.NewScanner(os.Stdin); orders.Scan(); {
@@ -89,8 +93,6 @@ func Work() int {
 		c.order(nowhere)
 		cancel()
 	}()
-	var j job
-	err := json.Unmarshal([]byte(os.Getenv(jobEnv)), &j)
 	if err == nil {
 		work := copyRecords
 		switch {
@@ -151,6 +153,16 @@ func (c *control) reach(at point, held *kgo.Record) {
 		c.report(event{HaltedWith: string(held.Value)})
 	}
 	for c.haltAt == at {
+		c.changed.Wait()
+	}
+}
+
+// waitOutOutage blocks during an outage, as a worker does that retries its batch.
+func (c *control) waitOutOutage() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for c.haltAt == inOutage {
+		c.report(event{Counter: failedInOutage, N: 1})
 		c.changed.Wait()
 	}
 }

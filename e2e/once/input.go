@@ -64,10 +64,10 @@ func (c Config) inputTime(elapsed time.Duration) time.Duration {
 }
 
 // needsInput reports whether a run of loops still lacks a kind of fault, or a poison record is not
-// yet dead-lettered. A run with hand-offs needs input while a required counter is 0. So does an
+// yet dead-lettered. A run with hand-offs or restarts needs input while it lacks a required fault. So does an
 // unfinished upgrade.
 func (r *run) needsInput() bool {
-	if r.cfg.Loop == "" && !r.cfg.HandOff {
+	if r.cfg.Loop == "" && !r.cfg.HandOff && r.cfg.Restarts == 0 {
 		return false
 	}
 	r.mu.Lock()
@@ -75,8 +75,9 @@ func (r *run) needsInput() bool {
 	if r.report.checkUpgrade() != nil {
 		return true
 	}
-	if r.cfg.HandOff {
-		return slices.ContainsFunc(r.report.required(), func(f Counter) bool { return r.report.Counters[f] == 0 })
+	if r.cfg.Loop == "" {
+		isLacking := func(f Counter) bool { return r.report.Counters[f] == 0 && f != dropped } // those are counted at the end
+		return slices.ContainsFunc(r.report.required(), isLacking)
 	}
 	for n, times := range r.output.times {
 		if times == 0 && isPoison(n, r.cfg.Records) {

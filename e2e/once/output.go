@@ -1,6 +1,7 @@
 package once
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -63,19 +64,27 @@ func sumOffsets(ctx context.Context, list func(context.Context, ...string) (kadm
 	return sum, listed.Error()
 }
 
-// awaitGroup waits until the group has nothing left to deliver, for as long as the output grows.
-// Complete output is not enough: a record that is not acknowledged may still become a duplicate.
+// awaitGroup waits until the group has nothing left to deliver, and the output is complete, for as long as the output
+// grows. Neither is enough: a record that is not acknowledged may still become a duplicate, and a dropped one has no lag.
 func (r *run) awaitGroup(ctx context.Context) error {
 	for {
 		before := r.inputsInOutput()
 		var err error
-		if await(ctx, waitTimeout, func() bool { err = r.groupFinished(ctx); return err == nil }) {
+		if await(ctx, waitTimeout, func() bool { err = cmp.Or(r.groupFinished(ctx), r.outputComplete()); return err == nil }) {
 			return nil
 		}
 		if r.inputsInOutput() == before {
 			return fmt.Errorf("the workers are stuck with %d of %d inputs in the output: %w", before, r.cfg.Records, err)
 		}
 	}
+}
+
+// outputComplete returns an error while the output lacks an input that the workers must deliver.
+func (r *run) outputComplete() error {
+	if r.inputsInOutput() < r.cfg.Records && !r.cfg.NoClaimLog {
+		return errors.New("the group has no lag")
+	}
+	return nil
 }
 
 // groupFinished returns an error unless the group has no lag in any partition.
@@ -128,8 +137,15 @@ func (r *run) countOutput(ctx context.Context) error {
 	}) {
 		return errors.New("a transaction stays open, and hides the end of the output")
 	}
-	err := r.countBy("kgo", func(topic string) (values []string, err error) {
+	exhausted, err := r.exhaustedInputs(ctx)
+	if err != nil {
+		return err
+	}
+	err = r.countBy("kgo", exhausted, func(topic string) (values []string, err error) {
 		recs, err := readback.Committed(ctx, r.c.Opts(), topic)
+		if r.cfg.Restarts > 0 {
+			r.countDrops(recs)
+		}
 		for _, rec := range recs {
 			values = append(values, string(rec.Value))
 		}
@@ -141,11 +157,12 @@ func (r *run) countOutput(ctx context.Context) error {
 	if err != nil || !r.cfg.Java {
 		return err
 	}
-	return r.countBy("Java's console consumer", func(topic string) ([]string, error) { return kafkatest.ConsoleConsume(ctx, r.c, topic) })
+	return r.countBy("Java's console consumer", exhausted, func(topic string) ([]string, error) { return kafkatest.ConsoleConsume(ctx, r.c, topic) })
 }
 
-func (r *run) countBy(reader string, read func(topic string) ([]string, error)) error {
+func (r *run) countBy(reader string, exhausted map[string]bool, read func(topic string) ([]string, error)) error {
 	t := newTally(r.cfg)
+	t.exhausted = exhausted
 	for _, topic := range r.cfg.outputTopics() {
 		values, err := read(topic)
 		if err != nil {

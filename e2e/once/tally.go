@@ -8,12 +8,13 @@ import (
 
 // tally counts how often each input is in the output or among the dead letters.
 type tally struct {
-	times    []int
-	distinct int
-	hasBad   bool             // some inputs belong among the dead letters
-	latest   map[topicKey]int // the highest input so far
-	totals   []int64          // that each output must have; nil without a table
-	found    Count            // what add can tell from single records
+	times     []int
+	distinct  int
+	exhausted map[string]bool  // the values of the dead letters that a delivery limit has caused
+	hasBad    bool             // some inputs belong among the dead letters
+	latest    map[topicKey]int // the highest input so far
+	totals    []int64          // that each output must have; nil without a table
+	found     Count            // what add can tell from single records
 }
 
 type topicKey struct {
@@ -55,6 +56,8 @@ func (t *tally) add(topic, value string) {
 	}
 	poison, rejected := t.hasBad && isPoison(n, len(t.times)), t.hasBad && isRejected(n, len(t.times))
 	switch {
+	case topic == deadTopic && !poison && !rejected && t.exhausted[value]:
+		c.Exhausted++
 	case (poison || rejected) != (topic == deadTopic):
 		c.Misplaced++
 		c.examplef("input %d in %s", n, topic)

@@ -25,18 +25,24 @@ type input interface {
 	feed(ctx context.Context, until time.Time) error
 	// values returns what identifies each order's bill or dead letter, after feed has returned.
 	values() []string
+	// recordOf returns the record that has a value, or nil if the input is no topic.
+	recordOf(value string) *kgo.Record
 }
 
 // orders writes 500 orders a second to the topic orders. One in a hundred is empty, and so gets a dead letter.
 type orders struct {
-	opts []kgo.Opt
-	sent []string
+	opts    []kgo.Opt
+	sent    []string
+	records map[string]*kgo.Record
 }
 
-func newOrders(r *run) input { return &orders{opts: r.cluster.Opts()} }
+func newOrders(r *run) input {
+	return &orders{opts: r.cluster.Opts(), records: make(map[string]*kgo.Record)}
+}
 
-func (*orders) isReady(context.Context) bool { return true }
-func (o *orders) values() []string           { return o.sent }
+func (*orders) isReady(context.Context) bool        { return true }
+func (o *orders) values() []string                  { return o.sent }
+func (o *orders) recordOf(value string) *kgo.Record { return o.records[value] }
 
 func (o *orders) feed(ctx context.Context, until time.Time) error {
 	cl, err := kgo.NewClient(append(o.opts, kgo.DefaultProduceTopic("orders"), kgo.UnknownTopicRetries(-1))...)
@@ -54,6 +60,7 @@ func (o *orders) feed(ctx context.Context, until time.Time) error {
 			}
 			cl.Produce(ctx, r, failure.Promise())
 			o.sent = append(o.sent, value)
+			o.records[value] = r
 		}
 	}
 	return errors.Join(cl.Flush(ctx), failure.Err())
@@ -72,7 +79,8 @@ func newBatches(r *run) input {
 	return &batches{path: filepath.Join(r.dir, r.store), count: perSecond * len(workerNames) * int(r.duration.Seconds())}
 }
 
-func (b *batches) values() []string { return b.sent }
+func (b *batches) values() []string          { return b.sent }
+func (*batches) recordOf(string) *kgo.Record { return nil }
 
 func (b *batches) open() (*sql.DB, error) {
 	return sql.Open("sqlite", "file:"+b.path+"?mode=rw&_pragma=busy_timeout(10000)")

@@ -2,7 +2,8 @@
 
 // Command faults runs a hand-written recipe, as published, on three real Kafka nodes. It kills, freezes and cuts off
 // the recipe's processes and the nodes. It fails if an order has no bill or several, if a process exits by itself, or if
-// one of the faults has not happened. Run it in the module of the recipes:
+// one of the faults has not happened. The workers of a share group are first restarted ten times during one outage,
+// and Kafka must drop orders at its default delivery limit. Run it in the module of the recipes:
 //
 //	go run ./internal/faults -recipe sharehandoff -duration 5m
 package main
@@ -25,19 +26,21 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/internal/testkit/readback"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
 // recipe says how to run a package of the module.
 type recipe struct {
-	store    string // the value of -store within the run's directory, or "" if the recipe has no committer
-	newInput func(*run) input
+	store      string // the value of -store within the run's directory, or "" if the recipe has no committer
+	shareGroup string // or "" if the recipe has none
+	newInput   func(*run) input
 }
 
 var recipes = map[string]recipe{
-	"shareworker":     {newInput: newOrders},
+	"shareworker":     {shareGroup: "shared-billing", newInput: newOrders},
 	"consumergroup":   {newInput: newOrders},
-	"sharehandoff":    {store: ".", newInput: newOrders},
+	"sharehandoff":    {store: ".", shareGroup: "shared-billing", newInput: newOrders},
 	"writercommitter": {store: "batches.db", newInput: newBatches},
 }
 
@@ -87,7 +90,6 @@ func (r *run) run(ctx context.Context) (err error) {
 	}
 	spec := kafkatest.ThreeNodes()
 	spec.Proxied = true
-	spec.Overrides += "\ngroup.share.delivery.count.limit=10" // so that the run can require every order
 	r.cluster, err = kafkatest.Start(ctx, spec)
 	if err != nil {
 		return err
@@ -109,19 +111,18 @@ func (r *run) run(ctx context.Context) (err error) {
 func (r *run) program() string { return filepath.Join(r.dir, r.name) }
 
 // disturbAndCheck starts the processes, which call fail if they exit by themselves.
-func (r *run) disturbAndCheck(ctx context.Context, fail func(error)) error {
+func (r *run) disturbAndCheck(ctx context.Context, fail func(error)) (err error) {
 	in := r.newInput(r)
 	if err := r.startAll(ctx, in, fail); err != nil {
 		return err
 	}
-	group, ctxOfFaults := errgroup.WithContext(ctx)
-	until := time.Now().Add(r.duration)
-	group.Go(func() error { return in.feed(ctxOfFaults, until) })
-	group.Go(func() error { return r.disturb(ctxOfFaults, &nodes{cluster: r.cluster}, 0, until) })
-	for i, p := range r.processes() {
-		group.Go(func() error { return r.disturb(ctxOfFaults, p, uint64(i+1), until) })
+	var passed readback.Passed
+	if r.shareGroup != "" {
+		if passed, err = r.restartInOutage(ctx, in); err != nil {
+			return err
+		}
 	}
-	if err := group.Wait(); err != nil {
+	if err := r.disturbAll(ctx, in); err != nil {
 		return err
 	}
 
@@ -134,11 +135,27 @@ func (r *run) disturbAndCheck(ctx context.Context, fail func(error)) error {
 			return err
 		}
 	}
-	if err := checkOutput(ctx, r.cluster, in.values()); err != nil {
+	bills, err := checkOutput(ctx, r.cluster, in.values())
+	if err != nil {
 		return err
 	}
 	log.Printf("%s: each of %d orders has one bill or dead letter, after %v", r.name, len(in.values()), &r.faults)
-	return r.faults.check(len(r.committers) > 0)
+	if r.shareGroup != "" {
+		err = checkDrops(passed, in, bills)
+	}
+	return errors.Join(err, r.faults.check(len(r.committers) > 0))
+}
+
+// disturbAll feeds the workers, and gives the nodes and each process their faults, for the run's duration.
+func (r *run) disturbAll(ctx context.Context, in input) error {
+	group, ctx := errgroup.WithContext(ctx)
+	until := time.Now().Add(r.duration)
+	group.Go(func() error { return in.feed(ctx, until) })
+	group.Go(func() error { return r.disturb(ctx, &nodes{cluster: r.cluster}, 0, until) })
+	for i, p := range r.processes() {
+		group.Go(func() error { return r.disturb(ctx, p, uint64(i+1), until) })
+	}
+	return group.Wait()
 }
 
 // startAll starts the committers first, since one of them creates the store.

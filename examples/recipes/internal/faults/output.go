@@ -48,19 +48,19 @@ func awaitOutput(ctx context.Context, c *kafkatest.Cluster, orders []string) err
 	return nil
 }
 
-// checkOutput reads the output to its end, which no open transaction may hide.
-func checkOutput(ctx context.Context, c *kafkatest.Cluster, orders []string) error {
+// checkOutput reads the output to its end, which no open transaction may hide, and returns the bills.
+func checkOutput(ctx context.Context, c *kafkatest.Cluster, orders []string) ([]*kgo.Record, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
 	topics := []string{"bills", "bad-orders"}
 	for _, topic := range topics {
 		if err := readback.AwaitEnded(ctx, c.Opts(), topic); err != nil {
-			return fmt.Errorf("a transaction is still open in %s: %w", topic, err)
+			return nil, fmt.Errorf("a transaction is still open in %s: %w", topic, err)
 		}
 	}
 	byTopic, err := readback.CommittedByTopic(ctx, c.Opts(), topics...)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	counts := make(map[string]int)
 	for _, records := range byTopic {
@@ -68,7 +68,7 @@ func checkOutput(ctx context.Context, c *kafkatest.Cluster, orders []string) err
 			counts[orderOf(r)]++
 		}
 	}
-	return compare(orders, counts)
+	return byTopic["bills"], compare(orders, counts)
 }
 
 func compare(orders []string, counts map[string]int) error {

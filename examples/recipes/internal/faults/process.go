@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"os"
 	"os/exec"
@@ -29,6 +30,7 @@ type process struct {
 type incarnation struct {
 	cmd       *exec.Cmd
 	isStopped atomic.Bool // the run has told it to exit
+	logStart  int64       // the size of the log before it started
 	exited    chan struct{}
 	err       error // set before exited is closed
 }
@@ -51,7 +53,11 @@ func (p *process) start() error {
 		return err
 	}
 	defer logFile.Close()
-	in := &incarnation{cmd: exec.Command(p.command[0], p.command[1:]...), exited: make(chan struct{})}
+	logStart, err := logFile.Seek(0, io.SeekEnd)
+	if err != nil {
+		return err
+	}
+	in := &incarnation{cmd: exec.Command(p.command[0], p.command[1:]...), logStart: logStart, exited: make(chan struct{})}
 	in.cmd.Stderr = logFile
 	if err := in.cmd.Start(); err != nil {
 		return err
