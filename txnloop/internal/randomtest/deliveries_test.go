@@ -74,9 +74,14 @@ func (w *world) runMember(lifetime, work time.Duration, killer int) {
 		return ctx.Err()
 	}))
 	if !wait.Sleep(alive, lifetime) {
-		p.logf("dies")
-		p.update(func() { p.wasMisused = true }) // Run may report the last deliveries that it cannot finish
-		p.net.DownAll()
+		p.die()
 	}
 	w.shutDown()
+}
+
+// die cuts the process off for good. The caller must still stop it.
+func (p *process) die() {
+	p.logf("dies")
+	p.update(func() { p.wasMisused = true }) // Run may report the last deliveries that it cannot finish
+	p.net.DownAll()
 }

@@ -97,12 +97,7 @@ func (w *world) setUpShareGroup() {
 	if w.lowDeliveryLimit {
 		limit = "2"
 	}
-	require.NoError(w.t, shareconsumer.SetGroupConfig(w.t.Context(), nc, group, map[string]string{
-		"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed", "share.delivery.count.limit": limit,
-	}))
-	if w.kind.claims {
-		require.NoError(w.t, shareconsumer.CreateClaimLog(w.t.Context(), nc, claimTopic, nil))
-	}
+	require.NoError(w.t, shareconsumer.SetGroupConfig(w.t.Context(), nc, group, map[string]string{"share.delivery.count.limit": limit}))
 }
 
 // disturb feeds the loops and causes faults. It returns when the last fault is undone.

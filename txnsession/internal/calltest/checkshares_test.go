@@ -44,7 +44,7 @@ func (g *shareGroup) deliveriesOf(order int) []*delivery {
 func (g *shareGroup) unfinishedOrders() []int {
 	var orders []int
 	for order := range g.orders {
-		if !slices.ContainsFunc(g.deliveriesOf(order), (*delivery).isFinished) {
+		if !slices.ContainsFunc(g.deliveriesOf(order), (*delivery).isFinished) && !g.operator.hasSkipped(order) {
 			orders = append(orders, order)
 		}
 	}
@@ -79,12 +79,13 @@ func (d *delivery) wasReported(message string, at time.Time) bool {
 	return hasLineBetween(d.member.log.containing(message), at.Add(-time.Minute), time.Now())
 }
 
-// checkDropIsReported allows an order to stay unfinished only at the delivery limit.
+// checkDropIsReported allows an order to stay unfinished only at the delivery limit, and without a claim log.
 func (g *shareGroup) checkDropIsReported(order int) {
-	isLast := func(d *delivery) bool { return d.DeliveryCount() >= deliveryLimit }
+	isLast := func(d *delivery) bool { return d.DeliveryCount() >= g.deliveryLimit }
 	isLastAndForgotten := func(d *delivery) bool { return isLast(d) && d.isForgotten() } // it has a check of its own
 	hasReported := func(m *member) bool { return m.hasLogged(lastDeliveryMessage) }
-	if !slices.ContainsFunc(g.deliveriesOf(order), isLastAndForgotten) && !slices.ContainsFunc(g.members, hasReported) {
+	isReported := slices.ContainsFunc(g.deliveriesOf(order), isLastAndForgotten) || slices.ContainsFunc(g.members, hasReported)
+	if g.mechanism == claimLog || !isReported {
 		g.Errorf("never finished: order %d, after %v", order, g.deliveriesOf(order))
 	}
 }

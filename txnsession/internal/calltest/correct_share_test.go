@@ -16,7 +16,7 @@ func TestCorrectShares(t *testing.T) {
 		t.Helper()
 		seen.require(callRewind, callConsumerErr, callPoolErr)
 		d := newDice(seed, seen)
-		g := newShareGroup(t, d, pick(d, mechanisms...))
+		g := newShareGroup(t, d, pick(d, mechanisms...), highLimit)
 		b := &billing{program: newProgram(g.scene, 100*time.Millisecond), group: g}
 		b.awaitsAborts = true // an order cannot be released while it is in a transaction
 		b.bills = b.newRecords(g.orders, billsTopic)

@@ -1,7 +1,7 @@
 // Package calltest checks that no sequence of calls loses a record in silence, and that no guard against a mistake
 // harms a correct program. It uses only the public API, on txntest inside testing/synctest.
 //
-// It has two modes of four tests each: those named TestRandom make mistakes and meet faults, and those named
+// It has two modes: the tests named TestRandom make mistakes and meet faults, and those named
 // TestCorrect do neither. Each test runs every seed. The checks are in the files that begin with "check".
 //
 // # Sessions and pools
@@ -44,6 +44,15 @@
 // Each order must be finished once, and a member must be warned of each record whose fate it did not ask for, unless
 // a correct program makes the same calls. A member that makes no mistake must get no such warning. A transaction must
 // not commit if its member has released one of its records.
+//
+// # Dropped and skipped records
+//
+// In TestRandomDrops, the delivery limit is 2, 3 or 5. Members are stopped and killed while they hold orders, until the
+// group drops some. In between, other members finish orders as in TestRandomShares, and an operator moves the group's
+// offsets forward and calls MarkSkipped or MarkDropped.
+//
+// Each order must be finished once, unless the operator has skipped it. No Poll may return a skipped order, or take a
+// marked one for dropped. A member that starts before the operator's call must fail, and ask for it.
 //
 // # Prepared claims
 //

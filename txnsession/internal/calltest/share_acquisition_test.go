@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
@@ -57,4 +58,11 @@ func (as *acquisitions) after(d *delivery) (acquisition, bool) {
 		return acquisition{}, false
 	}
 	return as.all[i], true
+}
+
+// reaches reports whether a member has acquired a record, or a later one of its partition.
+func (as *acquisitions) reaches(r *kgo.Record) bool {
+	as.mu.Lock()
+	defer as.mu.Unlock()
+	return slices.ContainsFunc(as.all, func(a acquisition) bool { return a.partition == r.Partition && a.LastOffset >= r.Offset })
 }

@@ -144,6 +144,10 @@ func (m *member) poll(wait time.Duration) []*delivery {
 	}
 	m.polls++
 	polled, err := m.consumer.Poll(m.within(wait), m.drawBatchSize())
+	if m.g.operator != nil && asksForDecision(err) {
+		m.g.operator.recoverUnseenDrops(err)
+		polled, err = m.consumer.Poll(m.within(wait), m.drawBatchSize())
+	}
 	if !errors.Is(err, context.DeadlineExceeded) {
 		assert.NoError(m.g, err)
 	}
@@ -267,8 +271,11 @@ func (m *member) transact(ds []*delivery) {
 
 // tryToPrepare may call Prepare where it must be rejected. That is harmless, so it does not count as a mistake.
 func (m *member) tryToPrepare(ds []*delivery) {
+	if m.g.mechanism == claimLog {
+		return
+	}
 	isInTransaction := func(d *delivery) bool { return d.isInTransaction }
-	hasBrokerAcks := m.g.mechanism != claimLog && slices.ContainsFunc(ds, isInTransaction)
+	hasBrokerAcks := slices.ContainsFunc(ds, isInTransaction)
 	if m.g.seen.note("Prepare was rejected with KIP-1289", hasBrokerAcks && m.g.oneIn(4)) {
 		m.checkPrepareIsRejected(m.patiently(), m.session)
 	}

@@ -201,6 +201,7 @@ func (m *member) dieNow() {
 	m.did("died", nil)
 	m.noteClosed()
 	m.hasDied = true
+	m.g.hasDeaths.Store(true)
 	if m.mustBeQuiet {
 		m.checkIsQuiet()
 	}

@@ -21,7 +21,7 @@ func TestRandomShares(t *testing.T) {
 		t.Helper()
 		seen.require(callRewind, callConsumerErr)
 		d := newDice(seed, seen)
-		g := newShareGroup(t, d, pick(d, mechanisms...))
+		g := newShareGroup(t, d, pick(d, mechanisms...), highLimit)
 		var running sync.WaitGroup
 		for range 1 + g.intN(3) {
 			running.Go(g.newMember().run)
@@ -48,9 +48,9 @@ const (
 	claimsTopic = "claims"
 	groupName   = "billing"
 
-	lockDuration  = 15 * time.Second
-	deliveryLimit = 10
-	shareTimeout  = 2 * time.Minute // of a transaction and of a call; it outlasts the slowest work
+	lockDuration = 15 * time.Second
+	highLimit    = 10              // of deliveries, which few orders reach
+	shareTimeout = 2 * time.Minute // of a transaction and of a call; it outlasts the slowest work
 )
 
 // ackMechanism is how an acknowledgement becomes part of a transaction.
@@ -71,6 +71,10 @@ type shareGroup struct {
 	autoRenews bool
 	partitions int32
 	orders     int
+
+	deliveryLimit int32
+	operator      *operator // or nil
+	hasDeaths     atomic.Bool
 
 	handsOff     bool // members prepare some transactions, and may leave them to the committer
 	committer    *process
@@ -122,10 +126,10 @@ func noteBilled(ds []*delivery) {
 	}
 }
 
-func newShareGroup(t *testing.T, d *dice, mechanism ackMechanism, opts ...txntest.Opt) *shareGroup {
+func newShareGroup(t *testing.T, d *dice, mechanism ackMechanism, deliveryLimit int32, opts ...txntest.Opt) *shareGroup {
 	t.Helper()
 	g := &shareGroup{
-		mechanism: mechanism, autoRenews: d.oneIn(2),
+		mechanism: mechanism, deliveryLimit: deliveryLimit, autoRenews: d.oneIn(2),
 		partitions: pick[int32](d, 1, 2), orders: 4 + d.intN(16),
 	}
 	g.handsOff = g.mechanism == claimLog && !d.oneIn(6)
@@ -137,21 +141,16 @@ func newShareGroup(t *testing.T, d *dice, mechanism ackMechanism, opts ...txntes
 		opts = append(opts, txntest.KIP1289(txntest.LocksExpire))
 	}
 	g.scene = newScene(t, d, opts...)
-	g.tell(fmt.Sprint(g.orders, " orders, ", g.mechanism, ", AutoRenew ", g.autoRenews, ", hand-offs ", g.handsOff))
+	g.tell(fmt.Sprint(g.orders, " orders, ", g.mechanism, ", delivery limit ", deliveryLimit, ", AutoRenew ", g.autoRenews, ", hand-offs ", g.handsOff))
 	if g.handsOff {
 		g.committer = g.newProcess("committer")
 	}
 
 	admin := g.newProcess("admin")
 	defer admin.kill()
-	if g.mechanism == claimLog {
-		require.NoError(t, shareconsumer.CreateClaimLog(admin.ctx(), admin.client, claimsTopic, nil))
-	}
 	require.NoError(t, shareconsumer.SetGroupConfig(admin.ctx(), admin.client, groupName, map[string]string{
-		"share.auto.offset.reset":       "earliest",
-		"share.isolation.level":         "read_committed",
 		"share.record.lock.duration.ms": strconv.FormatInt(lockDuration.Milliseconds(), 10),
-		"share.delivery.count.limit":    strconv.Itoa(deliveryLimit),
+		"share.delivery.count.limit":    fmt.Sprint(deliveryLimit),
 	}))
 	return g
 }

@@ -56,7 +56,7 @@ func newFleet(t *testing.T, d *dice, hasFaults bool) *fleet {
 	if hasFaults && mechanism == locksExpire { // it bills an order twice if the lock is lost during the commit
 		mechanism = claimLog
 	}
-	g := newShareGroup(t, d, mechanism, txntest.KfakeOpts(expiration))
+	g := newShareGroup(t, d, mechanism, highLimit, txntest.KfakeOpts(expiration))
 	return &fleet{program: newProgram(g.scene, 100*time.Millisecond), group: g, hasFaults: hasFaults}
 }
 
