@@ -1,10 +1,14 @@
 package sharesink_test
 
 import (
+	"context"
+	"errors"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
@@ -74,6 +78,33 @@ func TestAtLeastOnceSinkCreatesAClaimLogUnlessKafkaMayDropRecords(t *testing.T) 
 			})
 		})
 	}
+}
+
+// The changelog and docs/reference/sharesink.md advise the bump.
+func TestRewoundAtLeastOnceSinkWritesItsRecordsAgainAfterABump(t *testing.T) {
+	runOn(t, embedded, 1, func(k *kit) {
+		k.produce(2)
+		w := k.run(k.nc, k.baseConfig(), only(&task{put: k.mirror}))
+		k.eventually(func() bool { return len(k.read(k.out)) == 2 }, "the records are written")
+		require.NoError(k, w.stop())
+		moved, err := kadm.NewClient(k.nc.KgoClient()).AlterShareGroupOffsets(k.ctx(), k.name, kadm.Offsets{k.in: {0: {At: 0}}})
+		require.NoError(k, errors.Join(err, moved.Error()))
+
+		var puts atomic.Int64
+		count := func(_ context.Context, _ sharesink.TaskContext, records []*shareconsumer.Record) error {
+			puts.Add(int64(len(records)))
+			return nil
+		}
+		refusing, err := sharesink.New(k.nc, k.baseConfig(), only(&task{put: count}))
+		require.NoError(k, err)
+		require.ErrorContains(k, refusing.Run(k.ctx()), "BumpGeneration")
+
+		_, err = shareconsumer.BumpGeneration(k.ctx(), k.nc, "ktxn-claims", k.name)
+		require.NoError(k, err)
+		w = k.run(k.nc, k.baseConfig(), only(&task{put: count}))
+		k.eventually(func() bool { return puts.Load() == 2 }, "the records are put again")
+		require.NoError(k, w.stop())
+	})
 }
 
 func TestKafkaMayDropRecordsExcludesAClaimLog(t *testing.T) {
