@@ -216,31 +216,85 @@ func TestSkippedRecordsStopTheMembersUntilSomebodyDecides(t *testing.T) {
 	}
 }
 
+// finishAllBut writes ten orders, and leaves one of them unfinished in a stopped group.
+func (s *shop) finishAllBut(stuck int64) {
+	s.order(10)
+	c := s.member(shareconsumer.AutoRenew())
+	s.pollFor(10*time.Second, c, func(r *shareconsumer.Record) {
+		if r.Offset != stuck {
+			accept(r)
+		}
+	})
+	require.NoError(s.T, c.Close(s.T.Context()))
+}
+
+func (s *shop) markSkipped(partitions ...int32) {
+	require.NoError(s.T, shareconsumer.MarkSkipped(s.T.Context(), s.Client, shopLog, shopGroup, "orders", partitions...))
+}
+
 // The move makes Kafka forget that the later records are finished, as a rewind does.
 func TestStuckRecordCanBeSkippedBelowFinishedOnes(t *testing.T) {
 	inShop(t, func(t *testing.T, s *shop) {
-		s.order(10)
-		c := s.member(shareconsumer.AutoRenew())
-		s.pollFor(10*time.Second, c, func(r *shareconsumer.Record) {
-			if r.Offset != 2 {
-				accept(r)
-			}
-		})
-		require.NoError(t, c.Close(t.Context()))
+		s.finishAllBut(2)
 		s.moveTo(3)
-		c = s.member()
-		require.ErrorContains(t, s.firstError(c), "ktxn claims skip")
+		c := s.member()
+		require.ErrorContains(t, s.firstError(c), `"ktxn claims skip" or call MarkSkipped for that partition`)
 
-		require.NoError(t, shareconsumer.MarkSkipped(t.Context(), s.Client, shopLog, shopGroup, "orders"))
+		s.markSkipped(0)
 		later := s.order(1)
 		require.Equal(t, later, s.acceptAll(c))
+	})
+}
+
+// The second move leaves the group as a member does that is killed while it passes the finished records again.
+func TestMemberStartsWhileTheGroupCatchesUpAfterASkip(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.finishAllBut(2)
+		s.moveTo(3)
+		s.markSkipped()
+		s.moveTo(6)
+		later := s.order(1)
+		require.Equal(t, later, s.acceptAll(s.member()))
+	})
+}
+
+func TestSkipThatWentTooFarCanBeCorrected(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.finishAllBut(2)
+		s.moveTo(6)
+		s.markSkipped()
+		s.moveTo(3)
+		s.markSkipped()
+		later := s.order(1)
+		require.Equal(t, later, s.acceptAll(s.member()))
+	})
+}
+
+// The first skip finds nothing forgotten, so it does not excuse the move that follows.
+func TestSkipExcusesNoLaterMove(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.finishAllBut(2)
+		s.markSkipped()
+		s.moveTo(3)
+		require.ErrorIs(t, s.firstError(s.member()), shareconsumer.ErrClaimLogConfig)
+	})
+}
+
+func TestRewindAfterTheGroupHasCaughtUpIsARewind(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		s.finishAllBut(2)
+		s.moveTo(3)
+		s.markSkipped()
+		s.finishAllBut(12)
+		s.moveTo(12)
+		require.ErrorContains(t, s.firstError(s.member()), "call BumpGeneration")
 	})
 }
 
 func TestRewindToAnEarlierSkipIsStillARewind(t *testing.T) {
 	inShop(t, func(t *testing.T, s *shop) {
 		s.drop(1)
-		require.NoError(t, shareconsumer.MarkSkipped(t.Context(), s.Client, shopLog, shopGroup, "orders"))
+		s.markSkipped()
 		s.order(5)
 		s.acceptAll(s.member())
 		s.moveTo(1)
@@ -251,7 +305,7 @@ func TestRewindToAnEarlierSkipIsStillARewind(t *testing.T) {
 func TestDroppedRecordCanBeSkipped(t *testing.T) {
 	inShop(t, func(t *testing.T, s *shop) {
 		s.drop(1)
-		require.NoError(t, shareconsumer.MarkSkipped(t.Context(), s.Client, shopLog, shopGroup, "orders"))
+		s.markSkipped()
 		later := s.order(1)
 		require.Equal(t, later, s.acceptAll(s.member()))
 	})

@@ -74,7 +74,7 @@ func (pr *protocol) checkSkips(ctx context.Context, survey *claimlog.Survey) err
 		}
 		if len(records) > 0 {
 			return fmt.Errorf(`%w: the share group has passed unfinished records between offsets %d and %d of partition %d of topic %q, which no member has received twice; `+
-				`if its offsets were moved forward on purpose, run "ktxn claims skip" or call MarkSkipped; to process the records, run "ktxn claims recover" or call MarkDropped`,
+				`if its offsets were moved forward on purpose, run "ktxn claims skip" or call MarkSkipped for the partitions that were moved; to process the records, run "ktxn claims recover" or call MarkDropped`,
 				ErrClaimLogConfig, records[0].First, at.Doubtful[len(at.Doubtful)-1].Last, p.Index, at.Topic)
 		}
 	}

@@ -56,14 +56,14 @@ func (v *View) Redelivered(group string, p Partition) (int64, bool) {
 	return v.offsetOf(redeliveredOffsets, group, p)
 }
 
-// MovedRecord returns the part that the records of MarkSkipped and MarkDropped have in common.
-func MovedRecord(group string, to map[Partition]int64) Record {
-	return movedOffsets.record(group, 0, to)
+// ForgottenRecord returns the part that the records of MarkSkipped and MarkDropped have in common.
+func ForgottenRecord(group string, to map[Partition]int64) Record {
+	return forgottenOffsets.record(group, 0, to)
 }
 
-// Moved returns the group's moved offset.
-func (v *View) Moved(group string, p Partition) (int64, bool) {
-	return v.offsetOf(movedOffsets, group, p)
+// Forgotten returns the group's forgotten offset.
+func (v *View) Forgotten(group string, p Partition) (int64, bool) {
+	return v.offsetOf(forgottenOffsets, group, p)
 }
 
 // NoteRecord returns the record that Log.Note writes.

@@ -138,17 +138,17 @@ func TestFormatOfRedeliveredOffsetsStays(t *testing.T) {
 	require.Equal(t, stored, claimlog.RedeliveredRecord("g", map[claimlog.Partition]int64{part: 10}).Encode())
 }
 
-func TestFormatOfMovedOffsetsStays(t *testing.T) {
+func TestFormatOfForgottenOffsetsStays(t *testing.T) {
 	stored := fromHex(t, "01 02 00 01"+ // format, flags, covers, groups
-		"14 00 766572696669656431 00 00 6d6f76656431 00 67 00 01"+ // the name, generation, partitions
+		"18 00 766572696669656431 00 00 666f72676f7474656e31 00 67 00 01"+ // the name, generation, partitions
 		topic7+"03 0a 00 00") // partition, floor, finished, ranges
 	r, err := claimlog.Decode(stored)
 	require.NoError(t, err)
 	v := claimlog.NewView(0, 0)
 	v.Record(0, -1, r)
-	offset, _ := v.Moved("g", part)
+	offset, _ := v.Forgotten("g", part)
 	require.Equal(t, int64(10), offset)
-	require.Equal(t, stored, claimlog.MovedRecord("g", map[claimlog.Partition]int64{part: 10}).Encode())
+	require.Equal(t, stored, claimlog.ForgottenRecord("g", map[claimlog.Partition]int64{part: 10}).Encode())
 }
 
 func TestFormatOfNotesStays(t *testing.T) {

@@ -21,7 +21,8 @@ func MarkDropped(ctx context.Context, tc *transport.Client, topic, group, input 
 	return raiseToStart(ctx, New(tc, topic, group), redeliveredOffsets, input, partitions)
 }
 
-// raiseToStart opens l, raises the group's moved offsets and those of another kind to its start offsets, and closes l.
+// raiseToStart opens l, raises one kind of the group's offsets to its start offsets, and closes l.
+// It also stores what a move has made Kafka forget.
 func raiseToStart(ctx context.Context, l *Log, kind offsetKind, input string, partitions []int32) error {
 	defer func() { _ = l.Close(ctx, false) }()
 	generation, err := l.openInitialized(ctx)
@@ -58,6 +59,23 @@ func raiseToStart(ctx context.Context, l *Log, kind offsetKind, input string, pa
 		return fmt.Errorf("%w for partition %d of topic %q; reset the group's offsets first, or retry when the partition has a leader", errNoStart, slices.Min(missing), input)
 	}
 	record := kind.record(l.group, generation, raised)
-	maps.Copy(record.Checkpoint, movedOffsets.record(l.group, generation, raised).Checkpoint)
+	if forgotten := l.forgottenIn(ps, raised); len(forgotten) > 0 {
+		maps.Copy(record.Checkpoint, forgottenOffsets.record(l.group, generation, forgotten).Checkpoint)
+	}
 	return l.write(ctx, record.Encode())
+}
+
+// forgottenIn returns the log's [Progress.Finished] for those of the moved partitions in which the brokers report less.
+func (l *Log) forgottenIn(ps *Positions, moved map[Partition]int64) map[Partition]int64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	forgotten := make(map[Partition]int64)
+	for p := range moved {
+		now, _ := ps.progress(p)
+		had := l.view.done[l.group].Partitions[p]
+		if now.Finished < had.Finished {
+			forgotten[p] = had.Finished
+		}
+	}
+	return forgotten
 }

@@ -12,7 +12,8 @@ import "strings"
 // second delivery at or above it.
 //
 // A move makes Kafka forget which offsets above the new start were finished, so a move past one stuck record looks
-// like a rewind. A group therefore has a moved offset too: the start to which an operator has said that it went forward.
+// like a rewind. A group therefore has a forgotten offset too: its [Progress.Finished] before a move that an operator
+// has confirmed. Kafka may report less until the group has caught up.
 
 // offsetKind is a kind of offset that the log stores for each of a group's partitions. Checkpoints list those offsets as
 // the floors of a pseudo-group, whose name is the kind followed by the group's. The digits are versions.
@@ -24,11 +25,11 @@ type offsetKind string
 const (
 	verifiedOffsets    offsetKind = "\x00verified1\x00"
 	redeliveredOffsets offsetKind = verifiedOffsets + "\x00redelivered1\x00"
-	movedOffsets       offsetKind = verifiedOffsets + "\x00moved1\x00"
+	forgottenOffsets   offsetKind = verifiedOffsets + "\x00forgotten1\x00"
 )
 
 // offsetKinds lists a kind before any that is its prefix.
-var offsetKinds = []offsetKind{redeliveredOffsets, movedOffsets, verifiedOffsets}
+var offsetKinds = []offsetKind{redeliveredOffsets, forgottenOffsets, verifiedOffsets}
 
 // groupIn returns the group that a checkpoint's group or pseudo-group belongs to.
 func groupIn(name string) string {
