@@ -28,6 +28,10 @@ func (p *Pool) Prepare(ctx context.Context, fn func(context.Context, *Session) e
 			return s.newError("prepare", isNotCommitted|isNeverSent, false, context.Cause(ctx))
 		}
 		prepared, err = s.Prepare(ctx)
+		if e, ok := errors.AsType[*Error](err); ok && IsOutcomeUnknown(e) {
+			// That may be an abort of fn's. runRequest makes the outcome unknown again if fn has sent a commit.
+			e.flags = e.flags&^isUnknown | isNotCommitted
+		}
 		return err
 	}
 	err := p.serve(ctx, fn, prepare)

@@ -64,6 +64,12 @@ func TestNothingIsPreparedAfterAnErrorOfPoolPrepare(t *testing.T) {
 			k.produceTo(k.Ctx(), s, "rejected")
 			return nil
 		}, kerr.InvalidRecord},
+		"closed without a response to the abort": {func(k *kit, s *txnsession.Session, _ func()) error {
+			cut := k.inject(kmsg.EndTxn, faultnet.CutAfter, forever, 0)
+			defer cut.Remove()
+			require.Error(k, s.Close(k.until(cut, 1)))
+			return nil
+		}, txnsession.ErrClosed},
 		"aborted": {func(k *kit, s *txnsession.Session, _ func()) error { return s.Abort(k.Ctx()) }, txnsession.ErrState},
 	} {
 		t.Run(name, func(t *testing.T) {
