@@ -31,7 +31,9 @@ const (
 // unavailable share coordinator like a group without offsets, so a reader could be missed without an error.
 func (s *groupSearch) findShareOffsets(ctx context.Context, all []group) error {
 	// Other clients' requests cause such retries too. s.cl would give up after 10 s, and repeat the work.
-	patient, err := kgo.NewClient(append(slices.Clip(s.cl.Opts()), kgo.RequestTimeoutOverhead(requestTimeout))...)
+	// The new client gives up just after the request's context. At the same moment, it could still send a retry.
+	// Much later, the next request would wait behind the silent one on its connection.
+	patient, err := kgo.NewClient(append(slices.Clip(s.cl.Opts()), kgo.RequestTimeoutOverhead(requestTimeout+time.Second))...)
 	if err != nil {
 		return err
 	}
