@@ -276,7 +276,7 @@ func TestSkipExcusesNoLaterMove(t *testing.T) {
 		s.finishAllBut(2)
 		s.markSkipped()
 		s.moveTo(3)
-		require.ErrorIs(t, s.firstError(s.member()), shareconsumer.ErrClaimLogConfig)
+		require.ErrorContains(t, s.firstError(s.member()), "begins at offset 3, and is done up to offset 9")
 	})
 }
 

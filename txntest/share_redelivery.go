@@ -36,6 +36,9 @@ func (s *shareLocks) noteRelease(part sharePart, offset int64, lock shareLock) {
 // redeliverable returns a partition's released records in order, without those that have reached the limit.
 func (s *shareLocks) redeliverable(part sharePart, limit int16) (recs []releasedRecord) {
 	released := s.released[part]
+	if len(released) == 0 { // the usual case, in which sorting would only allocate
+		return nil
+	}
 	maps.DeleteFunc(released, func(_ int64, r releasedRecord) bool { return r.deliveries >= limit })
 	for _, offset := range slices.Sorted(maps.Keys(released)) {
 		recs = append(recs, released[offset])

@@ -16,7 +16,7 @@ type fetchStep struct {
 
 // steps divides the partitions of a fetch into requests. stalled counts those that can deliver nothing.
 func (f *shareFetch) steps(parts []sharePart) (steps []fetchStep, stalled int) {
-	rest := fetchStep{maxRecords: math.MaxInt32}
+	rest := fetchStep{parts: make([]sharePart, 0, len(parts)), maxRecords: math.MaxInt32}
 	for _, part := range parts {
 		switch n, isLimited := f.maxRecordsOf(part); {
 		case !isLimited:

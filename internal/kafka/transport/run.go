@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/wire"
+	"github.com/ktxn/ktxn/internal/stack"
 )
 
 // run is the state of one Do.
@@ -294,6 +295,7 @@ func (r *run) send(ctx context.Context, to *kgo.Broker, req wire.Tracked) (kmsg.
 		sending, cancel = context.WithCancel(sending)
 	}
 	running := r.l.c.spawn(func() {
+		stack.GrowTo4K()
 		defer cancel()
 		resp, err := wire.Send(sending, to, req)
 		if err != nil && onMayArrive != nil && req.Written() {

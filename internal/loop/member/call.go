@@ -3,13 +3,13 @@ package member
 import (
 	"context"
 	"fmt"
-	"runtime"
 	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/loop/store"
+	"github.com/ktxn/ktxn/internal/stack"
 )
 
 // call is the driver's state for a call, from its start until it is committed or discarded.
@@ -68,7 +68,7 @@ func (m *Member[R]) startCall(sc *scheduler.Call[R]) {
 
 // runCall calls the application, and posts CallDone.
 func (m *Member[R]) runCall(contexts callContexts, sc *scheduler.Call[R], c *call) {
-	growStack()
+	stack.GrowTo4K()
 	var join func() error
 	if c.joined != nil {
 		join = func() error { return m.join(contexts.live, sc, c) }
@@ -96,18 +96,6 @@ func (m *Member[R]) runCall(contexts callContexts, sc *scheduler.Call[R], c *cal
 		}
 		m.post(scheduler.CallDone[R]{Call: sc, Result: result})
 	})
-}
-
-// callStackBytes is about the stack that a call needs besides that of the handler.
-const callStackBytes = 2 << 10
-
-// growStack gives a new goroutine the stack that a call needs. Go would otherwise grow it in the middle of the call, and
-// must then adjust every frame.
-//
-//go:noinline
-func growStack() {
-	var frame [callStackBytes]byte
-	runtime.KeepAlive(&frame)
 }
 
 // forgetContext frees the context of a call that has returned, since its commit may be far off.
