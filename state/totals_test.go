@@ -135,7 +135,7 @@ func TestRegistryOutageDeadLettersOrdersUnlessItsErrorIsMarkedAndReturned(t *tes
 				totals := state.NewTable("order-totals", codec)
 				require.NoError(t, totals.CreateChangelog(t.Context(), e.Client, "orders"))
 				loop, err := txnloop.New(e.Client, txnloop.ConsumerGroup("totals", []string{"orders"}),
-					c.handler(totals), totals.Opt(), txnloop.DeadLetters("bad-orders"))
+					c.handler(totals), totals.Opt(), txnloop.ProbeAhead(), txnloop.DeadLetters("bad-orders"))
 				require.NoError(t, err)
 				require.NoError(t, loop.Run(e.Within(4*time.Minute)))
 				require.EqualValues(t, 3, loop.Stats().Records)

@@ -120,6 +120,7 @@ func (a *application[R]) configureScheduler(sched *scheduler.Config[R]) {
 
 	sched.Retry = scheduler.Search
 	sched.IsolateRetries = cfg.concurrency == 1
+	sched.KeepsOrder = !cfg.probesAhead && !isLinked(a.l.handle) // the inbox rolls its probes back
 	sched.RetryFor = cfg.retryFor
 	sched.DeadLetters = cfg.deadLetters != ""
 	sched.MaxBackoff = maxBackoff

@@ -107,7 +107,7 @@ func TestAttemptIsUnchangedByAProbe(t *testing.T) {
 				return errBad
 			}
 			return k.mirror(ctx, tx, recs)
-		})), txnloop.RetryFor(time.Second))
+		})), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second))
 		k.finished()
 		require.Equal(k, []int{1, 1, 1, 1}, log.of(1))
 	})

@@ -49,9 +49,8 @@
 // other records continue.
 //
 // If the record keeps failing for [RetryFor] while other records succeed, the loop dead-letters it.
-// Without a dead-letter topic, Run returns an error instead. If no other record succeeds in that time,
-// the loop tests for an outage by calling the handler with a later record, out of order. That call is
-// a probe. A handler that stores offsets must check for it with [Tx.IsProbe].
+// Without a dead-letter topic, Run returns an error instead. If no other record succeeds, there may be an
+// outage, so the loop keeps retrying. With [ProbeAhead], it tests for one with a later record.
 //
 // # Monitoring
 //

@@ -139,7 +139,7 @@ func TestTypedNilErrorIsAnOrdinaryFailure(t *testing.T) {
 							return fail(ctx, tx, recs)
 						}
 						return k.mirror(ctx, tx, recs)
-					}, txnloop.MaxRecords(1), txnloop.DeadLetters(k.letters), txnloop.RetryFor(0))
+					}, txnloop.MaxRecords(1), txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(0))
 					k.finished(0)
 					require.Regexp(k, "nil pointer|<nil>", header(k.records(k.letters)[0], "exception.message"))
 				})
@@ -158,7 +158,7 @@ func TestPanicErrorUnwrapsToItsValue(t *testing.T) {
 				panic(txnloop.Retriable(errBad))
 			}
 			return nil
-		}), txnloop.RetryFor(0)).wait()
+		}), txnloop.ProbeAhead(), txnloop.RetryFor(0)).wait()
 		require.ErrorIs(k, err, errBad)
 		var panicked *txnloop.PanicError
 		require.ErrorAs(k, err, &panicked)

@@ -160,7 +160,7 @@ func ExampleTx_IsProbe() {
 			applied = r.Offset
 		}
 		return nil
-	}), txnloop.RetryFor(0))
+	}), txnloop.ProbeAhead(), txnloop.RetryFor(0))
 	must(err)
 	must(loop.Run(d.ctx))
 	// Output:

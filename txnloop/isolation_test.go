@@ -206,7 +206,7 @@ func TestRecordForAMissingTopicCostsNoOtherCall(t *testing.T) {
 	serialAndConcurrent(t, []setup{cooperative, kafkaGroup}, 1, func(k *kit, concurrency txnloop.Opt) {
 		k.produce(20)
 		var log callLog
-		k.run(oneByOne(log.wrap(k.routing(oneOf(7)))), concurrency, txnloop.DeadLetters(k.letters), txnloop.RetryFor(time.Second))
+		k.run(oneByOne(log.wrap(k.routing(oneOf(7)))), concurrency, txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second))
 		k.finished(7)
 		require.Len(k, slices.DeleteFunc(log.all(), func(n int) bool { return n >= 7 }), 7)
 	})
@@ -246,7 +246,7 @@ func TestRecordForAForbiddenTopicIsADeadLetter(t *testing.T) {
 	serialAndConcurrent(t, []setup{cooperative.denying("tenant", kmsg.ACLOperationWrite)}, 1, func(k *kit, concurrency txnloop.Opt) {
 		k.createTenantTopic()
 		k.produce(5)
-		p := k.userProcess().run(k.source(), oneByOne(k.routing(oneOf(0))), concurrency, txnloop.DeadLetters(k.letters), txnloop.RetryFor(20*time.Second))
+		p := k.userProcess().run(k.source(), oneByOne(k.routing(oneOf(0))), concurrency, txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(20*time.Second))
 		k.finished(0)
 		require.ErrorContains(k, p.awaitFailure("give up").Err, `missing WRITE ACL on topic "tenant"`)
 	})
@@ -268,7 +268,7 @@ func TestDeadKeyWaitsForRetryForOnce(t *testing.T) {
 		var log callLog
 		var isDown atomic.Bool
 		fails := func(n int) bool { return isDown.Load() || n%10 == 0 && n != 50 }
-		p := k.run(oneByOne(log.wrap(k.failing(fails))), concurrency, txnloop.DeadLetters(k.letters), txnloop.RetryFor(retryFor))
+		p := k.run(oneByOne(log.wrap(k.failing(fails))), concurrency, txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(retryFor))
 		k.pass(4 * retryFor)
 		require.Equal(k, []int{0, 10, 20, 30, 40}, k.read(k.letters))
 		require.Greater(k, len(slices.DeleteFunc(log.all(), func(n int) bool { return n != 40 })), 3, "each record gets several tries")

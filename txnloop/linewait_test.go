@@ -53,7 +53,7 @@ func TestWaitBehindOtherRetriesDoesNotReplaceAttempts(t *testing.T) {
 func TestConsumerGroupLogsOnceThatRejectAvoidsTheWait(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		k.produce(10)
-		p := k.run(k.failing(oneOf(2, 5)), txnloop.DeadLetters(k.letters), txnloop.RetryFor(5*time.Second))
+		p := k.run(k.failing(oneOf(2, 5)), txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(5*time.Second))
 		k.finished(2, 5)
 		require.Len(k, p.said("Reject avoids the wait"), 1)
 	})

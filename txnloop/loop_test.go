@@ -98,7 +98,7 @@ func TestNewPartitionsAndMatchingTopicsAreFound(t *testing.T) {
 		if k.share {
 			in = txnloop.ShareGroupMatching(k.group, regexp.MustCompile(pattern))
 		}
-		k.process().run(in, k.failing(oneOf(0)), txnloop.DeadLetters(k.letters), txnloop.RetryFor(0))
+		k.process().run(in, k.failing(oneOf(0)), txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(0))
 		k.produce(2)
 		k.finished(0)
 		_, err := k.admin.CreatePartitions(k.Context(), 1, k.in)

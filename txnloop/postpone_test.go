@@ -189,7 +189,7 @@ func TestProbesPassOverPostponedKeys(t *testing.T) {
 				return txnloop.Postpone(30 * time.Second)
 			}
 			return nil
-		}))), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+		}))), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
 		k.finished(0)
 		require.Equal(k, []int{1, 3}, slices.Compact(calls.probed()))
 		require.Equal(k, 30*time.Second, log.of(1)[1].Sub(log.of(1)[0]))

@@ -33,7 +33,7 @@ func TestRecordThatSucceedsAfterAProbeIsReported(t *testing.T) {
 	on(t, []setup{cooperative}, 1, func(k *kit) {
 		k.produce(10)
 		var log callLog
-		p := k.run(oneByOne(log.wrap(k.failing(func(n int) bool { return n == 0 && len(log.probed()) == 0 }))), txnloop.RetryFor(20*time.Second))
+		p := k.run(oneByOne(log.wrap(k.failing(func(n int) bool { return n == 0 && len(log.probed()) == 0 }))), txnloop.ProbeAhead(), txnloop.RetryFor(20*time.Second))
 		k.finished() // the probe's output is discarded
 		require.Equal(k, []int{1}, log.probed())
 		require.Len(k, p.failed("overtaken"), 1)
@@ -48,7 +48,7 @@ func TestProbesTryTheNearestRecordFirst(t *testing.T) {
 		k.produce(100)
 		var log callLog
 		p := k.run(oneByOne(log.wrap(k.failing(func(int) bool { return len(log.probed()) < 4 }))),
-			txnloop.RetryFor(5*time.Second), txnloop.DeadLetters(k.letters))
+			txnloop.ProbeAhead(), txnloop.RetryFor(5*time.Second), txnloop.DeadLetters(k.letters))
 		k.finished()
 		require.Equal(k, []int{1, 2, 3, 4}, log.probed())
 		require.Empty(k, p.failed("overtaken"), "no probe has succeeded")
@@ -80,7 +80,7 @@ func TestRejectedProbeIsNotASuccess(t *testing.T) {
 			}
 			tx.Reject(recs[0], errBad)
 			return nil
-		})), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+		})), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
 		k.pass(time.Minute)
 		require.NotEmpty(k, log.probed())
 		require.Empty(k, k.read(k.letters))
@@ -135,16 +135,19 @@ func TestOneSuccessJustifiesOneDeadLetter(t *testing.T) {
 }
 
 // The handler stores the highest offset that it has applied. Offset 0 fails until a later record has been tried, or for 30 s.
-// docs/txnloop.md advises these safeguards.
+// IsProbe's doc comment advises the safeguard.
 func TestHandlerThatStoresItsOffsetLosesNoRecordToAProbe(t *testing.T) {
+	ahead := []txnloop.Opt{txnloop.ProbeAhead()}
 	for name, c := range map[string]struct {
+		opts        []txnloop.Opt
 		checksProbe bool
 		failure     error
 		want        []int
 	}{
-		"no safeguard": {failure: errBad, want: []int{2}},
-		"IsProbe":      {checksProbe: true, failure: errBad, want: []int{0, 1, 2}},
-		"Retriable":    {failure: txnloop.Retriable(errBad), want: []int{0, 1, 2}},
+		"by default":   {failure: errBad, want: []int{0, 1, 2}},
+		"no safeguard": {opts: ahead, failure: errBad, want: []int{2}},
+		"IsProbe":      {opts: ahead, checksProbe: true, failure: errBad, want: []int{0, 1, 2}},
+		"Retriable":    {opts: ahead, failure: txnloop.Retriable(errBad), want: []int{0, 1, 2}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			on(t, []setup{cooperative}, 1, func(k *kit) {
@@ -164,10 +167,58 @@ func TestHandlerThatStoresItsOffsetLosesNoRecordToAProbe(t *testing.T) {
 						applied = r.Offset
 					}
 					return k.mirror(ctx, tx, []*kgo.Record{r})
-				}), txnloop.RetryFor(10*time.Second))
+				}), append(c.opts, txnloop.RetryFor(10*time.Second))...)
 				k.eventually("the offset is at the end", func() bool { return k.committed(0) == 3 })
 				require.Equal(k, c.want, k.read(k.out))
 			})
 		})
 	}
+}
+
+// Status.Err advises Reject and ProbeAhead.
+func TestBadRecordWaitsForAComparisonInOrder(t *testing.T) {
+	for name, end := range map[string]func(*kit, []txnloop.Opt){
+		"Reject": func(k *kit, opts []txnloop.Opt) {
+			k.run(txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+				if number(r) == 0 {
+					tx.Reject(r, errBad)
+					return nil
+				}
+				return k.mirror(ctx, tx, []*kgo.Record{r})
+			}), opts...)
+		},
+		"ProbeAhead": func(k *kit, opts []txnloop.Opt) { k.run(k.failing(oneOf(0)), append(opts, txnloop.ProbeAhead())...) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			on(t, []setup{cooperative}, 1, func(k *kit) {
+				k.produce(3)
+				opts := []txnloop.Opt{txnloop.DeadLetters(k.letters), txnloop.RetryFor(10 * time.Second)}
+				var highest atomic.Int64
+				p := k.run(txnloop.Each(func(_ context.Context, _ *txnloop.Tx, r *kgo.Record) error {
+					highest.Store(max(highest.Load(), r.Offset))
+					return errBad
+				}), opts...)
+				k.pass(5 * time.Second)
+				require.NotContains(k, p.Status().Err.Error(), "ProbeAhead", "it is too early to tell")
+				k.pass(time.Minute)
+				require.ErrorIs(k, p.Status().Err, errBad)
+				require.ErrorContains(k, p.Status().Err, "call Tx.Reject for it, or set ProbeAhead")
+				require.Zero(k, highest.Load())
+				require.NoError(k, p.stop())
+
+				end(k, opts)
+				k.finished(0)
+			})
+		})
+	}
+}
+
+func TestAnotherPartitionsSuccessNeedsNoProbeAhead(t *testing.T) {
+	on(t, []setup{cooperative}, 2, func(k *kit) {
+		k.produce(4)
+		k.run(oneByOne(k.failing(oneOf(0))), txnloop.DeadLetters(k.letters), txnloop.RetryFor(10*time.Second))
+		k.pass(20 * time.Second)
+		k.produce(2)
+		k.finished(0)
+	})
 }

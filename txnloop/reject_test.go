@@ -46,7 +46,7 @@ func TestRejectSparesAPartitionTheWaitForRetryFor(t *testing.T) {
 					}
 					return c.failure
 				})
-				runOnOrdersFor(e, bubble.IfFollowed(isFollowed, 10*time.Second, 3*time.Minute), handle, txnloop.DeadLetters("bad-orders"))
+				runOnOrdersFor(e, bubble.IfFollowed(isFollowed, 10*time.Second, 3*time.Minute), handle, txnloop.ProbeAhead(), txnloop.DeadLetters("bad-orders"))
 				if c.waitsForever && !isFollowed {
 					e.RequireCommitted("bills")
 					e.RequireCommitted("bad-orders")

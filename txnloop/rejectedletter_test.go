@@ -123,7 +123,7 @@ func TestDeadLetterOfTheLargestRecordNeedsRoomForItsHeaders(t *testing.T) {
 				require.NoError(k, k.raw.ProduceSync(k.Context(), &kgo.Record{Topic: k.in, Value: make([]byte, inputLimit-100)}).FirstErr())
 				k.sent++
 				k.produce(1)
-				opts := []txnloop.Opt{txnloop.DeadLetters(k.letters), txnloop.RetryFor(time.Second), uncompressed}
+				opts := []txnloop.Opt{txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second), uncompressed}
 				if c.clientLimit > 0 {
 					opts = append(opts, txnloop.ProducerOpts(kgo.ProducerBatchMaxBytes(c.clientLimit)))
 				}

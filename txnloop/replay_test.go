@@ -79,7 +79,7 @@ func TestReplayThatFailsAgainGetsADeadLetterWithItsGroup(t *testing.T) {
 		require.NoError(k, k.raw.ProduceSync(k.Context(), r).FirstErr())
 		k.sent++
 		k.produce(1)
-		k.run(k.failing(oneOf(0)), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+		k.run(k.failing(oneOf(0)), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
 		k.finished(0)
 		ours := slices.DeleteFunc(k.records(k.letters)[0].Headers, func(h kgo.RecordHeader) bool {
 			return h.Key != replaytag.GroupHeader && h.Key != replaytag.Header
@@ -101,7 +101,7 @@ func withEachKindOfCall(t *testing.T, test func(k *kit, run func(txnloop.Handler
 					if kind.each {
 						h = oneByOne(h)
 					}
-					k.run(h, txnloop.Concurrency(kind.concurrency), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+					k.run(h, txnloop.Concurrency(kind.concurrency), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
 				})
 			})
 		})
@@ -167,7 +167,7 @@ func TestDeadLetterOfAnOldRecordReplacesAForwardedTimestamp(t *testing.T) {
 				require.NoError(k, k.raw.ProduceSync(k.Context(), r).FirstErr())
 				k.sent++
 				k.produce(1)
-				k.run(k.failing(oneOf(0)), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
+				k.run(k.failing(oneOf(0)), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second), txnloop.DeadLetters(k.letters))
 				k.finished(0)
 				timestamps := slices.DeleteFunc(k.records(k.letters)[0].Headers, func(h kgo.RecordHeader) bool { return h.Key != key })
 				require.Equal(k, []kgo.RecordHeader{{Key: key, Value: []byte(want)}}, timestamps)

@@ -54,7 +54,7 @@ func TestRecordThatFailsWhileOthersSucceedIsADeadLetter(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			on(t, alsoKafka, 2, func(k *kit) {
 				k.produce(100)
-				p := k.run(c.handler(k), txnloop.DeadLetters(k.letters), txnloop.RetryFor(200*time.Millisecond))
+				p := k.run(c.handler(k), txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(200*time.Millisecond))
 				k.finished(bad...)
 				for _, r := range k.records(k.letters) {
 					require.Equal(k, fmt.Sprint(k.in, number(r)%2, number(r)/2), header(r, "topic")+header(r, "partition")+" "+header(r, "offset"))
@@ -73,7 +73,7 @@ func TestBadRecordEndsRunWithoutDeadLetters(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.produce(10)
 		began := time.Now()
-		err := k.run(k.failing(oneOf(4))).wait()
+		err := k.run(k.failing(oneOf(4)), txnloop.ProbeAhead()).wait()
 		require.ErrorIs(k, err, errBad)
 		var named *txnloop.RecordError
 		require.ErrorAs(k, err, &named)
@@ -162,7 +162,7 @@ func TestTimeBehindAnotherRecordDoesNotCount(t *testing.T) {
 		p := k.process()
 		p.run(k.source(), k.failing(func(n int) bool {
 			return n == 0 || n == 1 && (p.Stats().DeadLetters == 0 || time.Since(turn()) < 2*time.Second)
-		}), txnloop.DeadLetters(k.letters), txnloop.RetryFor(20*time.Second))
+		}), txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(20*time.Second))
 		k.pass(5 * time.Second)
 		k.produce(1)
 		k.finished(0)
@@ -172,7 +172,7 @@ func TestTimeBehindAnotherRecordDoesNotCount(t *testing.T) {
 func TestRecordWithNothingToCompareIsRetried(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		k.produce(1)
-		k.run(k.failing(oneOf(1)), txnloop.DeadLetters(k.letters), txnloop.RetryFor(time.Second))
+		k.run(k.failing(oneOf(1)), txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second))
 		k.finished()
 		k.produce(1)
 		k.pass(time.Minute)
@@ -301,7 +301,7 @@ func TestBadRecordsOfAQuietLoopDoNotStopEachOthersClocks(t *testing.T) {
 	on(t, []setup{cooperative}, 8, func(k *kit) {
 		k.produce(16)
 		began := time.Now()
-		k.run(oneByOne(k.failing(func(n int) bool { return n < 8 })), txnloop.DeadLetters(k.letters), txnloop.RetryFor(15*time.Second))
+		k.run(oneByOne(k.failing(func(n int) bool { return n < 8 })), txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(15*time.Second))
 		k.finished(0, 1, 2, 3, 4, 5, 6, 7)
 		require.Less(k, time.Since(began), time.Minute)
 	})

@@ -262,7 +262,7 @@ func TestWarningsGoToSlogWithoutALogger(t *testing.T) {
 				panic("out of range")
 			}
 			return nil
-		}), txnloop.RetryFor(5*time.Second)).wait())
+		}), txnloop.ProbeAhead(), txnloop.RetryFor(5*time.Second)).wait())
 	})
 	lines := slices.Collect(strings.Lines(logged.String()))
 	require.Len(t, lines, 2, "repeated warnings are suppressed")

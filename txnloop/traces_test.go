@@ -110,7 +110,7 @@ func TestOutputAndDeadLettersAreInTheTraceOfTheirInput(t *testing.T) {
 					handle = oneByOne(handle)
 				}
 				tr := newTracer()
-				p := k.processWith(tr).run(k.source(), handle, txnloop.Concurrency(concurrency), txnloop.DeadLetters(k.letters), txnloop.RetryFor(2*time.Second))
+				p := k.processWith(tr).run(k.source(), handle, txnloop.Concurrency(concurrency), txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(2*time.Second))
 				k.finished(2, 7)
 				p.requireTraced(tr, firstTrace)
 			})
@@ -290,7 +290,7 @@ func TestProbeIsInTheTraceOfItsRecord(t *testing.T) {
 				k.pass(5 * time.Second)
 			}
 			return k.failing(oneOf(0))(ctx, tx, recs)
-		})), txnloop.Members(2), txnloop.DeadLetters(k.letters), txnloop.RetryFor(10*time.Second))
+		})), txnloop.Members(2), txnloop.DeadLetters(k.letters), txnloop.ProbeAhead(), txnloop.RetryFor(10*time.Second))
 		k.pass(3 * time.Second)
 		k.produce(110)
 		k.finished(0)

@@ -80,18 +80,15 @@ func (t *Tx) begin(ctx, values context.Context, read []*kgo.Record) {
 	t.running = true
 }
 
-// IsProbe reports whether this call is a probe: an out-of-order call by which the loop tests for an
-// outage.
+// IsProbe reports whether this call is a probe: a call by which the loop tests for an outage.
 //
 // Suppose offset 7 has failed for all of [RetryFor], and no other record has succeeded. Either the
-// record is bad or a dependency is down. To find out, the loop calls the handler with a later record,
-// such as offset 8. It discards the output, and processes 8 again in its turn. A [Retriable] error
-// never causes a probe.
+// record is bad or a dependency is down. To find out, the loop calls the handler with another record. It
+// discards the output, and processes that record again later. A [Retriable] error never causes a probe.
 //
-// Most handlers can ignore probes. The exception is a handler that stores the highest offset it has
-// applied, and skips records up to that offset. If it stored 8 during the probe, it would then skip 7.
-// Such a handler must not store the offset in a probe. It should still call its dependencies, because
-// the loop takes a probe that returns nil as proof that there is no outage.
+// In a consumer group, a probe overtakes an unfinished record only with [ProbeAhead]. The handler then gets 8
+// before 7 has succeeded, and must not store 8 as the highest offset that it has applied. It should still call its
+// dependencies, because the loop takes a probe that returns nil as proof that there is no outage.
 func (t *Tx) IsProbe() bool { return t.isProbe }
 
 // Attempt returns 1 plus the number of times that r has failed since this member got its partition. Use

@@ -105,7 +105,7 @@ func TestEverySpanEndsWhenThingsFail(t *testing.T) {
 					return errBad
 				}
 				return nil
-			}), txnloop.Concurrency(concurrency), txnloop.RetryFor(2*time.Second)), nil)
+			}), txnloop.Concurrency(concurrency), txnloop.ProbeAhead(), txnloop.RetryFor(2*time.Second)), nil)
 			k.ended()
 			for _, r := range k.results() {
 				require.Equal(k, k.traces[number(r)], spanInHeader(r).TraceID())

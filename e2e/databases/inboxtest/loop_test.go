@@ -121,7 +121,7 @@ func TestProbeLeavesNoEffect(t *testing.T) {
 				return errBad
 			}
 			return apply(ctx, tx, r)
-		}), &probes), txnloop.RetryFor(time.Second)).finish()
+		}), &probes), txnloop.ProbeAhead(), txnloop.RetryFor(time.Second)).finish()
 		require.Positive(k, probes.Load())
 		require.Equal(k, upTo(4), k.effects())
 	})
@@ -136,7 +136,7 @@ func TestProbeOfAMarkedRecordDoesNotHideAnOutage(t *testing.T) {
 				return errBad
 			}
 			return apply(ctx, tx, r)
-		}), &probes), txnloop.RetryFor(0))
+		}), &probes), txnloop.ProbeAhead(), txnloop.RetryFor(0))
 		k.await("three probes", func() bool { return probes.Load() >= 3 || loop.Stats().Records > 0 })
 		loop.finish()
 		require.Empty(k, k.committed(k.letters))
@@ -373,7 +373,7 @@ func TestSkippedRecordsDoNotHideAnOutage(t *testing.T) {
 				return errBad
 			}
 			return apply(ctx, tx, r)
-		}), &probes), txnloop.RetryFor(0))
+		}), &probes), txnloop.ProbeAhead(), txnloop.RetryFor(0))
 		k.await("three probes", func() bool { return probes.Load() >= 3 || loop.Stats().DeadLetters > 0 })
 		loop.finish()
 		require.Empty(k, k.committed(k.letters))

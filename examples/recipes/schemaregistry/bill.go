@@ -41,7 +41,7 @@ func Run(ctx context.Context, nc *netclient.Client, registry *sr.Client) error {
 	b := &biller{registry: registry}
 	b.serde.Register(registered.ID, bill{}, sr.EncodeFn(func(v any) ([]byte, error) { return billSchema.Encode(v) }))
 	loop, err := txnloop.New(nc, txnloop.ConsumerGroup("billing", []string{"orders"}),
-		txnloop.Each(b.handle), txnloop.DeadLetters("bad-orders"))
+		txnloop.Each(b.handle), txnloop.DeadLetters("bad-orders"), txnloop.ProbeAhead())
 	if err != nil {
 		return err
 	}

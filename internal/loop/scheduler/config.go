@@ -82,6 +82,8 @@ type Config[R comparable] struct {
 	// KeepsNearLimit retries a share group's record near the delivery limit even without its lock, and
 	// fetches nothing until it is finished.
 	KeepsNearLimit bool
+	// KeepsOrder keeps a probe from overtaking an unfinished record that it must follow. It has no effect on a share group.
+	KeepsOrder bool
 	// RetryFor is how long a record may fail while others succeed.
 	RetryFor time.Duration
 	// DeadLetters is false if a poison record must end the loop.

@@ -189,7 +189,7 @@ func (cp consumerPolicy[R]) expelStuckCalls() {
 }
 
 func (cp consumerPolicy[R]) chooseProbe(failing *Record[R]) *Record[R] {
-	return cp.s.probeBehind(failing)
+	return cp.s.probeBehind(failing, !cp.s.cfg.KeepsOrder)
 }
 
 func (consumerPolicy[R]) needsReserve() bool { return false }

@@ -71,6 +71,7 @@ type history struct {
 
 	wasRetriable bool // the last failure alone had [Result.Retriable]
 	wasPostponed bool // the record has been postponed since that failure
+	lacksSuccess bool // at that failure, the record had failed for long enough, but no other had succeeded
 }
 
 // hasFailedAlone reports whether the retry is that of one record, which has failed without others or as the culprit.
@@ -92,6 +93,8 @@ func (s *Scheduler[R]) isClockRunning(g *retry[R]) bool {
 func (h *history) inherit(clock time.Duration) { h.inherited = clock }
 
 func (h *history) noteBackoff(backoff time.Duration) { h.backoff = backoff }
+
+func (h *history) noteNeed(n need) { h.lacksSuccess = n == needSuccess || n == needToken }
 
 func (h *history) notePostponed() { h.wasPostponed = true }
 
@@ -243,10 +246,10 @@ func (s *Scheduler[R]) missingEvidence(r *Record[R], h *history, previousFailure
 	case !s.cfg.isOrdered() && !hasRecentSuccess:
 		// A share group has finished its other records, so an outage since then would not show.
 		return needSuccess
-	case s.cfg.isOrdered() && !hasSuccessSinceAlone && s.probeBehind(r) != nil:
+	case s.cfg.isOrdered() && !hasSuccessSinceAlone && s.probeBehind(r, true) != nil:
 		// Suppose that a batch fails because of a poison record, which is found and dead-lettered. Then the database
 		// goes down, and the batch's next record fails. It has failed before and after a success, but its first
-		// failure was not its own. Only a probe shows the outage. Without a record to probe with, the older success
+		// failure was not its own. Only another call shows the outage. Without a record behind it, the older success
 		// has to do, or a poison record at the end of the input would stay there.
 		return needSuccess
 	}

@@ -123,7 +123,8 @@ func (s *Scheduler[R]) lacksToken(r *Record[R]) bool {
 }
 
 // probeBehind chooses a consumer group's probe among the records behind a failing one. It returns nil if none will do.
-func (s *Scheduler[R]) probeBehind(failing *Record[R]) *Record[R] {
+// Unless mayOvertake is set, it considers only records that wait for no other.
+func (s *Scheduler[R]) probeBehind(failing *Record[R], mayOvertake bool) *Record[R] {
 	var best *Record[R]
 	bestRank := math.MaxInt
 	seenKeys := make(map[uint64]bool)
@@ -140,7 +141,8 @@ func (s *Scheduler[R]) probeBehind(failing *Record[R]) *Record[R] {
 			seenKeys[key] = true
 		}
 		isKeyPostponed := hasKey && postponedKeys[key]
-		if r == failing || rank >= bestRank || isKeyPostponed {
+		breaksOrder := r.waits && !mayOvertake
+		if r == failing || rank >= bestRank || isKeyPostponed || breaksOrder {
 			continue
 		}
 		if !s.hasOwnTurn(r) && s.mayProbeWith(r) {
@@ -268,6 +270,14 @@ func (s *Scheduler[R]) probeFailed(c *Call[R], err error, res *Result[R]) {
 }
 
 func (r *Record[R]) noteFailedProbe() { r.failedProbes = min(r.failedProbes, math.MaxUint8-1) + 1 }
+
+var errNoComparison = errors.New("no other record has succeeded, so this may be an outage: " +
+	"if the record is bad, call Tx.Reject for it, or set ProbeAhead")
+
+// lacksComparison reports whether a failing record waits for a success that a probe out of order could provide.
+func (s *Scheduler[R]) lacksComparison(failing *Record[R]) bool {
+	return s.cfg.isOrdered() && s.cfg.KeepsOrder && failing.retry.history.lacksSuccess
+}
 
 var errOvertaken = errors.New("the record has succeeded after a probe of a later one: " +
 	"a handler that skips records up to the highest offset it has stored must check Tx.IsProbe or return Retriable errors")

@@ -86,6 +86,7 @@ func (s *Scheduler[R]) failedAlone(r *Record[R], g retry[R], previousFailure uin
 	callTime := s.clock.now.Sub(c.Began) - c.roomWait.total
 	isHealthy := s.evidence.noteFailureAlone(&g.history, callTime, g.retriable)
 	need := s.missingEvidence(r, &g.history, previousFailure, isHealthy)
+	g.history.noteNeed(need)
 	s.easeBrakes(r.partition, &g, hadClock)
 	f.Err = s.cfg.describe(r.Value, f.Err)
 	if need == needNothing {

@@ -57,6 +57,9 @@ func (s *Scheduler[R]) Status(now time.Time) Status {
 	}
 	if st.Err == nil && longestFailing != nil {
 		st.Err = s.cfg.describe(longestFailing.Value, *longestFailing.cause)
+		if s.lacksComparison(longestFailing) {
+			st.Err = fmt.Errorf("%w; %w", st.Err, errNoComparison)
+		}
 		if longestFailing.partition.gaps.overflows {
 			st.Err = fmt.Errorf("%w; %w", st.Err, errOverflow)
 		}

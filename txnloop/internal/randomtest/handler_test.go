@@ -119,8 +119,13 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 		c.errorf("call %d: Attempt is %d in try %d of %v", c.number, attempt, try, in)
 	}
 
+	if c.keepsOrder {
+		c.checkTurn(in)
+	}
+
 	succeeded := false // also after a panic
 	defer func() {
+		c.update(func() { in.hasSucceeded = in.hasSucceeded || succeeded })
 		if !succeeded {
 			c.failRecord()
 		}
@@ -143,6 +148,25 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 	}
 	succeeded = err == nil
 	return err
+}
+
+// checkTurn checks that the handler has succeeded for each earlier record with the key of in. Unlike checkCallOrder, it
+// also covers the calls that are not committed, such as probes.
+func (c *call) checkTurn(in *input) {
+	var overtaken *input
+	c.update(func() {
+		for _, earlier := range c.inputs[:in.id] {
+			a, b := earlier.record, in.record
+			hasSameKey := a.Key != nil && b.Key != nil && bytes.Equal(a.Key, b.Key)
+			mustPrecede := a.Topic == b.Topic && a.Partition == b.Partition && hasSameKey
+			if mustPrecede && !earlier.hasSucceeded && !earlier.needsLetter() {
+				overtaken = earlier
+			}
+		}
+	})
+	if overtaken != nil {
+		c.errorf("call %d: %v has overtaken %v", c.number, in, overtaken)
+	}
 }
 
 // writeResults does the work for a record, whose key had the value read.

@@ -23,7 +23,10 @@ type input struct {
 	overflows bool
 	trouble   *trouble
 	isBad     bool // the trouble never ends
-	tries     int  // guarded by world.mu
+
+	// These are guarded by world.mu.
+	tries        int
+	hasSucceeded bool
 }
 
 func (in *input) String() string {
@@ -57,6 +60,9 @@ func (s *scenario) drawInput() *input {
 	}
 	if s.table != nil {
 		s.drawTableTrouble(in)
+	}
+	if s.keepsOrder { // a bad record would wait for as long as its member has no other partition
+		in.isBad = false
 	}
 	if in.needsLetter() {
 		// A small buffer holds only two records while one fails. If neither succeeds, that looks like an outage.

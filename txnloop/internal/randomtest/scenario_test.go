@@ -80,6 +80,7 @@ type scenario struct {
 	handlerTimeout time.Duration
 	stopTimeout    time.Duration
 	hasDeadLetters bool
+	keepsOrder     bool // the loops are in a consumer group, and lack ProbeAhead
 	hasSmallBuffer bool
 	defaultTopic   string
 
@@ -157,6 +158,11 @@ func drawScenario(seed uint64, seen *coverage) *scenario {
 		s.faults = slices.DeleteFunc(slices.Clone(faults), func(fault) bool { return s.oneIn(2) })
 	}
 	s.drawTable(seed)
+	if setting(s, "ProbeAhead", false, true, true) {
+		s.opts = append(s.opts, use(s.seen, txnloop.ProbeAhead)())
+	} else {
+		s.keepsOrder = !s.kind.share
+	}
 	return s
 }
 

@@ -107,7 +107,7 @@ func (r *badRun) newReader() (run func(context.Context) error) {
 		}
 		return r.insert([]int{idInValue(rec)})
 	})
-	loop, err := txnloop.New(nc, source, handler, txnloop.DeadLetters(lettersTopic))
+	loop, err := txnloop.New(nc, source, handler, txnloop.DeadLetters(lettersTopic), txnloop.ProbeAhead())
 	require.NoError(t, err)
 	return loop.Run
 }
