@@ -1,17 +1,15 @@
 package state_test
 
 import (
-	"os"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
-	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -22,12 +20,10 @@ func TestTableLacksDeletedInputUntilItIsRebuiltFromAFullCopy(t *testing.T) {
 		s.click(0, "a")
 		require.NoError(t, s.run())
 		s.click(0, "b", "b", "b")
-		var logStart kadm.Offsets
-		logStart.AddOffset(s.input, 0, 3, -1)
-		deleted, err := s.admin().DeleteRecords(t.Context(), logStart)
-		require.NoError(t, err)
-		require.NoError(t, deleted.Error())
-		require.NoError(t, s.run(), "by default, the loop continues")
+		s.deleteInputBelow(3)
+		require.ErrorIs(t, s.run(), state.ErrMismatch)
+		require.Equal(t, map[string]int{"a": 1}, s.counts())
+		require.NoError(t, s.loop(s.table(state.AcceptOffsets())).Run(e.Within(10*time.Second)))
 		require.Equal(t, map[string]int{"a": 1, "b": 1}, s.counts())
 
 		s.input = "all-clicks"
@@ -37,26 +33,35 @@ func TestTableLacksDeletedInputUntilItIsRebuiltFromAFullCopy(t *testing.T) {
 	}, txntest.SeedTopics(1, "clicks", "all-clicks"))
 }
 
-func TestANewGroupThatMustNotSkipCountsItsInputAndStopsAtDeletedRecords(t *testing.T) {
-	for _, page := range []string{"docs/reference/state.md", "docs/reference/txnloop.md"} {
-		text, err := os.ReadFile("../" + page)
-		require.NoError(t, err)
-		isQuoted := strings.Contains(string(text), "`kgo.ConsumeResetOffset(kgo.NoResetOffset().AtStart())`")
-		require.True(t, isQuoted, "%s advises this option", page) // require.Contains would print the whole page
-	}
-	advised := kgo.ConsumeResetOffset(kgo.NoResetOffset().AtStart())
+func TestTableWithItsOwnResetOffsetContinuesPastDeletedInput(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		s := newTally(e)
-		s.click(0, "alice", "alice", "bob")
-		require.NoError(t, s.loop(s.table(), advised).Run(e.Within(10*time.Second)))
-		require.Equal(t, map[string]int{"alice": 2, "bob": 1}, s.counts())
-
+		s.click(0, "alice")
+		require.NoError(t, s.run())
 		s.click(0, "deleted", "bob")
-		var logStart kadm.Offsets
-		logStart.AddOffset(s.input, 0, 4, -1)
-		deleted, err := s.admin().DeleteRecords(t.Context(), logStart)
-		require.NoError(t, err)
-		require.NoError(t, deleted.Error())
-		require.ErrorIs(t, s.loop(s.table(), advised).Run(e.Within(10*time.Second)), kerr.OffsetOutOfRange)
+		s.deleteInputBelow(2)
+		require.NoError(t, s.loop(s.table(), kgo.ConsumeResetOffset(kgo.NewOffset().AtStart())).Run(e.Within(10*time.Second)))
+		require.Equal(t, map[string]int{"alice": 1, "bob": 1}, s.counts())
 	}, txntest.SeedTopics(1, "clicks"))
+}
+
+func TestTableContinuesIfRetentionDeletesOnlyInputThatItHas(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		s := newTally(e)
+		s.click(0, "before the group", "alice")
+		s.deleteInputBelow(1)
+		require.NoError(t, s.run())
+		s.click(0, "alice")
+		s.deleteInputBelow(2)
+		require.NoError(t, s.run())
+		require.Equal(t, map[string]int{"alice": 2}, s.counts())
+	}, txntest.SeedTopics(1, "clicks"))
+}
+
+func (s *tally) deleteInputBelow(offset int64) {
+	var logStart kadm.Offsets
+	logStart.AddOffset(s.input, 0, offset, -1)
+	deleted, err := s.admin().DeleteRecords(s.T.Context(), logStart)
+	require.NoError(s.T, err)
+	require.NoError(s.T, deleted.Error())
 }

@@ -20,8 +20,7 @@ import (
 // docs/recipes/drop-duplicates.md shows dropDuplicates.
 
 func dropDuplicates(ctx context.Context, nc *netclient.Client) error {
-	const duplicatesWithin, longestOutage = 24 * time.Hour, 72 * time.Hour
-	seen := state.NewTable("payments-seen", state.Bytes(), state.ExpireAfter(duplicatesWithin+longestOutage))
+	seen := state.NewTable("payments-seen", state.Bytes(), state.ExpireAfter(24*time.Hour))
 	if err := seen.CreateChangelog(ctx, nc, "payments"); err != nil {
 		return err
 	}

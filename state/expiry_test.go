@@ -110,3 +110,64 @@ func TestAClockThatWasAheadStopsTheLoopAndLosesNoValue(t *testing.T) {
 		require.Equal(k, []string{"a=1", "a=2", "a=3"}, k.outputs())
 	}, expiry)
 }
+
+// The first commits after the outage must not free the value, which a later record of the backlog needs.
+func TestAValueOutlivesTheInputThatWasWrittenBeforeItExpired(t *testing.T) {
+	expiry := state.ExpireAfter(time.Minute)
+	withTable(t, func(k *kit) {
+		k.process(newTable(expiry), "a", "b")
+		for _, key := range []string{"c", "d", "e", "f", "g", "h", "a"} {
+			k.write(0, key)
+		}
+		bubble.Pass(70 * time.Second)
+		k.write(0, "b")
+		bubble.Pass(10 * time.Minute)
+		k.start(newTable(expiry), txnloop.MaxRecords(1), txnloop.CommitEvery(0), txnloop.MaxBufferedBytes(1)).commits(8).stop()
+		require.Equal(k, []string{"c=1", "d=1", "e=1", "f=1", "g=1", "h=1", "a=2", "b=1"}, k.outputs()[2:])
+	}, expiry)
+}
+
+func TestOldTimestampsDoNotKeepValuesInMemory(t *testing.T) {
+	expiry := state.ExpireAfter(time.Minute)
+	withTable(t, func(k *kit) {
+		w := k.start(newTable(expiry))
+		for i := range int64(10) {
+			old := &kgo.Record{Topic: k.Topic, Key: []byte{'a' + byte(i)}, Timestamp: time.Now().Add(-24 * time.Hour)}
+			require.NoError(k, k.writer.ProduceSync(k.Ctx(), old).FirstErr())
+			w.commits(i + 1)
+			bubble.Pass(30 * time.Second)
+		}
+		require.LessOrEqual(k, w.tableOf(0).Keys, 3)
+	}, expiry)
+}
+
+func TestInputThatNeedsAValueWhichRetentionHasDeletedStopsTheLoop(t *testing.T) {
+	expiry := state.ExpireAfter(time.Minute)
+	withTable(t, func(k *kit) {
+		k.hideConfigs()
+		k.process(newTable(expiry), "a", "b")
+		k.write(0, "a")
+		bubble.Pass(10 * time.Minute)
+		k.deleteRecords(changelog, 1)
+		err := k.start(newTable(expiry)).failure()
+		require.ErrorIs(k, err, state.ErrMismatch)
+		require.ErrorContains(k, err, "offset 2 of the input may have been written before they expired")
+
+		k.start(newTable(expiry, state.AcceptOffsets())).commits(1).stop()
+		require.Equal(k, "a=1", k.lastOutput())
+	}, expiry)
+}
+
+func TestOldTimestampFindsNoValueThatHadExpiredWhenItWasWritten(t *testing.T) {
+	expiry := state.ExpireAfter(8 * time.Second)
+	withTable(t, func(k *kit) {
+		w := k.start(newTable(expiry))
+		for i := range int64(2) {
+			old := &kgo.Record{Topic: k.Topic, Key: []byte("a"), Timestamp: time.Now().Add(-time.Hour)}
+			require.NoError(k, k.writer.ProduceSync(k.Ctx(), old).FirstErr())
+			w.commits(i + 1)
+			bubble.Pass(10 * time.Second)
+		}
+		require.Equal(k, []string{"a=1", "a=1"}, k.outputs())
+	}, expiry)
+}

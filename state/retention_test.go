@@ -8,7 +8,6 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
-	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
@@ -293,25 +292,4 @@ func TestAcceptOffsetsContinuesIfTheExpiryWasRemovedInALongDowntime(t *testing.T
 		k.process(newTable(), "a")
 		require.Equal(k, []string{"a=1", "b=1", "a=1", "a=2"}, k.outputs())
 	}, state.ExpireAfter(time.Minute))
-}
-
-func TestInputThatIsOlderThanTheExpiryWarnsOnce(t *testing.T) {
-	const warning = "the input is older than the table's ExpireAfter"
-	withTable(t, func(k *kit) {
-		writeAt := func(timestamp time.Time) {
-			r := &kgo.Record{Topic: k.Topic, Key: []byte("a"), Timestamp: timestamp}
-			require.NoError(k, k.writer.ProduceSync(k.Ctx(), r).FirstErr())
-		}
-		w := k.start(expiring(time.Hour))
-		writeAt(time.Now().Add(-59 * time.Minute))
-		writeAt(time.UnixMilli(-1)) // no timestamp
-		w.commits(2)
-		require.NotContains(k, warningsIn(&k.log), warning)
-		for committed := range int64(2) {
-			writeAt(time.Now().Add(-61 * time.Minute))
-			w.commits(3 + committed)
-			bubble.Pass(10 * time.Minute)
-		}
-		require.Equal(k, 1, strings.Count(warningsIn(&k.log), warning))
-	}, state.ExpireAfter(time.Hour))
 }

@@ -39,15 +39,14 @@ type opt func(*changelog.Spec)
 
 func (opt) tableOpt() {}
 
-// ExpireAfter makes a key lose its value once that was last set more than d ago, by the clock of the member. Get does
-// not extend that time. The records' own timestamps play no part, so a backlog that is processed late gets the full time.
+// ExpireAfter makes a key lose its value d after it was last set, by the clock of the member. Get does not extend that
+// time. A record that was written before the value expired still finds it, however late the loop processes that record.
+// So d need not allow for an outage or a backlog. Get goes by the record's timestamp for that. If a producer writes
+// old timestamps, its records can find a value for up to an eighth of d, or a second, too long.
 //
-// Values keep expiring while the loop is down or behind, so choose a time that also covers your longest outage. The loop
-// logs a warning, once per Run, if a record is older than d when the handler gets it.
-//
-// The memory is freed within an eighth of d plus 30 s, and a longer d does not bring such values back. The changelog's
-// retention deletes the record later. Expiry writes no tombstones, so a [View] of the changelog still shows expired
-// values, and keeps them in memory until it loads again.
+// Once the loop has committed all input that was written before the expiry, it frees the value within an eighth of d plus
+// 30 s. A longer d does not bring such values back. The changelog's retention deletes the record later. Expiry writes
+// no tombstones, so a [View] of the changelog still shows expired values, and keeps them in memory until it loads again.
 //
 // Before you add, change or remove the option, read "Changing ExpireAfter" in docs/reference/state.md.
 func ExpireAfter(d time.Duration) Opt {
@@ -182,7 +181,7 @@ func (t *Table[V]) Delete(tx *txnloop.Tx, r *kgo.Record) error {
 
 // CreateChangelog creates the changelog, with as many partitions as the topic input, and with the replication factor
 // and min.insync.replicas of the cluster's transaction log. It is compacted. With [ExpireAfter], it has
-// cleanup.policy=compact,delete and a retention of twice that time plus a day. Its segment.bytes is 64 MiB, because
+// cleanup.policy=compact,delete and a retention of twice that time plus a week. Its segment.bytes is 64 MiB, because
 // Kafka never compacts the segment that it is writing, and each restore reads that segment.
 //
 // If the changelog exists, CreateChangelog only checks it, so every process may call it at its start. It fails if ctx

@@ -46,7 +46,6 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 	for _, r := range call.Records {
 		read = append(read, a.record(r))
 	}
-	a.warnOfOldInput(read)
 	tx.begin(call.Ctx, a.values, read)
 	if len(call.Failures) > 0 {
 		tx.failures = make([]int, len(call.Records))

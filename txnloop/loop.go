@@ -30,7 +30,7 @@ import (
 // nothing, even with kgo.WithPools.
 //
 // In a consumer group, the records of a partition arrive in order. With [Concurrency], only records
-// with the same key do. A probe is the one exception to that order: see [Tx.IsProbe].
+// with the same key do. Only [ProbeAhead] makes an exception to that order.
 type Handler func(ctx context.Context, tx *Tx, records []*kgo.Record) error
 
 // Loop runs a handler on the records of a group. Create one with New.
@@ -55,8 +55,7 @@ type Loop struct {
 	metrics  metrics
 	members  members
 
-	hasWarnedOfOldInput atomic.Bool // warnOfOldInput has logged in this Run
-	hasAdvisedReject    atomic.Bool // adviseReject has logged
+	hasAdvisedReject atomic.Bool // adviseReject has logged
 }
 
 // New returns a loop. It does no I/O. The error is an [*Error] that names each option that is invalid
@@ -109,7 +108,6 @@ func (l *Loop) Run(ctx context.Context) error {
 	}
 	defer l.running.Store(false)
 	l.outputs.forget()
-	l.hasWarnedOfOldInput.Store(false)
 	l.members.begin(l.cfg.members)
 	transport.CallHooks(l.tc, func(h HookRun) { h.OnLoopStart(l) })
 	all, ctx := errgroup.WithContext(ctx)

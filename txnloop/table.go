@@ -15,6 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/loopcall"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/store"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
 )
@@ -72,31 +73,6 @@ func (c *config) tableSpacing() time.Duration { return min(longestTableSpacing, 
 // can be in memory together: one is being committed, one is written ahead, and one is running.
 func (c *config) tableWritesPerCall() int64 { return c.maxBufferedBytes / 4 }
 
-// warnOfOldInput logs once per Run if a record is older than the table's ExpireAfter. Values expire by the clock, so the record
-// may not find the value that it would have found in time. A duplicate then passes as new, for example.
-func (a *application[R]) warnOfOldInput(records []*kgo.Record) {
-	spec := a.l.cfg.table
-	if spec == nil || spec.Lifetime == 0 || a.l.hasWarnedOfOldInput.Load() {
-		return
-	}
-	expiredBefore := time.Now().Add(-spec.Lifetime)
-	i := slices.IndexFunc(records, func(r *kgo.Record) bool {
-		hasTimestamp := r.Timestamp.UnixMilli() > 0
-		return hasTimestamp && r.Timestamp.Before(expiredBefore)
-	})
-	if i < 0 {
-		return
-	}
-	hasWarned := a.l.hasWarnedOfOldInput.Swap(true)
-	if hasWarned {
-		return
-	}
-	old := records[i]
-	a.l.log(kgo.LogLevelWarn, a.number, "the input is older than the table's ExpireAfter, so values that it needs may have expired; ExpireAfter must allow for the longest outage",
-		"changelog", spec.Changelog, "expire_after", spec.Lifetime, "topic", old.Topic, "partition", old.Partition, "offset", old.Offset,
-		"age", time.Since(old.Timestamp).Round(time.Second))
-}
-
 // openTable returns the member's table, or nil if the loop has none. It checks the changelog before the member joins, and
 // so before it writes anything.
 func (a *application[R]) openTable(src *group.Source, input string) (*changelog.Table, error) {
@@ -147,7 +123,7 @@ func (t *inside) GetValue(table string, r *kgo.Record) (keymap.Entry, error) {
 	if err != nil {
 		return "", err
 	}
-	return tx.writes.Get(read.Partition, read.Key, time.Now)
+	return tx.writes.Get(read.Partition, read.Key, func(s *store.Store) time.Time { return s.TimeOf(read, time.Now()) })
 }
 
 // SetValue copies the value of r's key. nil deletes the key.

@@ -46,7 +46,7 @@ func (t *Table[V]) Get(key []byte) (value V, ok bool, _ error) {
 	if !t.isUsable() {
 		return value, false, errNoTable
 	}
-	e, err := writesTo(t.values, 1).Get(0, key, time.Now)
+	e, err := writesTo(t.values, 1).Get(0, key, store.At(time.Now()))
 	if e != "" {
 		value, err = t.codec.Decode([]byte(e.Value()))
 	}
@@ -75,5 +75,5 @@ func writesTo(values *store.Store, records int) *store.Writes {
 
 func commit(writes *store.Writes) {
 	writes.Keep()
-	store.NewTxn([]*store.Writes{writes}, nil, time.Now()).Commit()
+	store.NewTxn([]*store.Writes{writes}, nil, store.At(time.Now())).Commit()
 }

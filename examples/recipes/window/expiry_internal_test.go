@@ -15,11 +15,11 @@ import (
 )
 
 // A window's first visit sets the value, and its last visit is almost a window younger and almost grace late.
-func TestExpiryMustCoverTheWindowItsGraceAndAnOutage(t *testing.T) {
+func TestExpiryMustCoverTheWindowAndItsGrace(t *testing.T) {
 	const longestOutage = 2 * time.Hour
 	for expiry, want := range map[time.Duration][]string{
-		grace + longestOutage:        {"1", "1"},
-		size + grace + longestOutage: {"1", "2"},
+		grace / 2:    {"1", "1"},
+		size + grace: {"1", "2"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			defer func(original *state.Table[windows]) { visits = original }(visits)
@@ -30,7 +30,10 @@ func TestExpiryMustCoverTheWindowItsGraceAndAnOutage(t *testing.T) {
 			stop := e.Start(Run)
 			e.Await("hourly-visits", 1)
 			stop()
-			<-time.After(time.Until(last.Add(grace)))
+			<-time.After(time.Until(last.Add(grace - time.Minute)))
+			stop = e.Start(Run) // it frees what has expired
+			<-time.After(time.Minute)
+			stop()
 			e.Produce(&kgo.Record{Topic: "visits", Key: []byte("/menu"), Timestamp: last})
 			<-time.After(longestOutage)
 			stop = e.Start(Run)

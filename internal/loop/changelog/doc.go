@@ -46,9 +46,9 @@
 // # Expiry
 //
 // Values expire without tombstones, and retention deletes their records. A checkpoint therefore has a horizon, and
-// its digest leaves out older values. While a loop runs, the horizon stays well ahead of retention. During a long
-// downtime it stands still, so retention can delete values that the checkpoint counts. The digest is compared even
-// then, and retention.go decides whether retention explains a difference.
+// its digest leaves out older values. The horizon follows the input that is committed: see [store.Store.InputTime]. During a
+// long downtime it stands still, so retention can delete values that the checkpoint counts. The digest is compared even
+// then, and retention.go decides whether retention explains a difference, and whether the input can do without them.
 //
 // A restore skips the expired records if the broker can find where they end, and otherwise reads from the start.
 package changelog

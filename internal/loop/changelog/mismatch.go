@@ -56,6 +56,15 @@ func WentBack(from, to int64) error {
 	}
 }
 
+// OutOfRange returns the error for an input that does not have the offset at which the table continues.
+func OutOfRange(offset int64) error {
+	return &mismatchError{
+		fmt.Sprintf("the input does not have offset %d, so reading on would skip records that the table lacks, or could apply records twice", offset),
+		"if retention has deleted it, start once with state.AcceptOffsets to continue without those records; " +
+			"if it is beyond the input's end, first reset this partition's offset to the first record that the table lacks", -1,
+	}
+}
+
 // isInFuture reports whether a horizon is later than now. Each value that is written until then would expire immediately.
 func isInFuture(horizon int64) bool { return horizon > time.Now().UnixMilli() }
 

@@ -6,7 +6,9 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/loop/store"
 	"github.com/ktxn/ktxn/internal/wait"
 )
 
@@ -18,29 +20,51 @@ type partition struct {
 	cancel     context.CancelFunc // ends the partition's goroutine
 	isRestored atomic.Bool
 	sweepDue   chan struct{} // gets a value when a commit has moved the horizon, unless it has one
+	inputID    [16]byte      // set by the restore
 }
 
 // OpRestore is the Op of a restore's failures.
 const OpRestore = "restore"
 
-// run restores the partition, and then sweeps its store on request until ctx is done.
+// run restores the partition, and then notes the input's end and sweeps its store until ctx is done.
 func (p *partition) run(ctx context.Context) {
 	isRestored := p.restoreWithRetries(ctx)
 	if !isRestored {
 		return
 	}
+	noteDue := p.noteInputEnd(ctx)
 	p.isRestored.Store(true)
 	// Without the refresh, a loop that gets no records would still need AcceptOffsets at its next start.
 	isCheckpointOutdated := p.evidence.found.String() != p.start.Checkpoint
 	p.table.post(scheduler.Restored{Partition: p.start.Partition, Refresh: isCheckpointOutdated})
 	for {
 		select {
+		case <-noteDue:
+			noteDue = p.noteInputEnd(ctx)
 		case <-p.sweepDue:
 			p.store.Sweep()
 		case <-ctx.Done():
 			return
 		}
 	}
+}
+
+// noteInputEnd notes in the store where the input ends, and returns when the next note is due. That is as soon as
+// another period of values can expire. Without a lifetime, it does nothing and returns nil.
+func (p *partition) noteInputEnd(ctx context.Context) <-chan time.Time {
+	lifetime := p.topics.Lifetime
+	if lifetime == 0 {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, watchInterval)
+	defer cancel()
+	at := time.Now()
+	end, err := query.NewReader(p.topics.Client, p.topics.Input, p.inputID).HighWatermark(ctx, p.start.Partition.Index)
+	if err != nil { // the member's fetches report why
+		return time.After(watchInterval)
+	}
+	p.store.NoteInputEnd(end, at)
+	return time.After(time.Until(store.NextHorizonAt(lifetime, at)))
 }
 
 // restoreWithRetries repeats try until the partition is restored. It returns false if ctx is done first, or if it has
@@ -76,6 +100,7 @@ func (p *partition) try(ctx context.Context) error {
 	if err != nil {
 		return err // nothing has been read that could be accepted
 	}
+	p.inputID = l.inputID
 	err = p.attempt(ctx, l)
 	if !errors.Is(err, ErrMismatch) {
 		return err

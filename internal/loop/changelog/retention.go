@@ -2,7 +2,13 @@ package changelog
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"slices"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/loop/store"
@@ -48,7 +54,51 @@ func (r *restore) allowForRetention(ctx context.Context, l layout) error {
 		return err
 	}
 	e.deletedBefore = max(r.topics.deletesBefore(l.configs), underWriter)
-	return e.mismatch()
+	if err := e.mismatch(); err != nil {
+		return err
+	}
+	return r.checkWaitingInput(ctx, l)
+}
+
+// checkWaitingInput returns a mismatch if the next record of the input was written before all the values that retention
+// may have deleted had expired. That record would not find a value that it needs.
+func (r *restore) checkWaitingInput(ctx context.Context, l layout) error {
+	input := query.NewReader(r.topics.Client, r.topics.Input, l.inputID)
+	index := r.start.Partition.Index
+	end, err := input.HighWatermark(ctx, index)
+	if err != nil {
+		return err
+	}
+	expiredAt := time.UnixMilli(r.evidence.deletedBefore).Add(r.topics.Lifetime)
+	var next *kgo.Record
+	for from := r.start.Position.Offset; from < end && next == nil; {
+		chunkStart := from
+		err := input.Read(ctx, index, from, from+1, func(records []*kgo.Record, after int64) {
+			from = after
+			if i := slices.IndexFunc(records, func(r *kgo.Record) bool { return !r.Attrs.IsControl() }); i >= 0 {
+				next = records[i]
+			}
+		})
+		isAtOpenTransaction := from == chunkStart
+		if err != nil || isAtOpenTransaction {
+			return ignoreDeletedInput(err)
+		}
+	}
+	if next == nil || next.Timestamp.After(expiredAt) {
+		return nil
+	}
+	return &mismatchError{
+		fmt.Sprintf("retention has deleted %d values, and offset %d of the input may have been written before they expired", r.evidence.missingKeys(), next.Offset),
+		remedyRebuild, -1,
+	}
+}
+
+// ignoreDeletedInput drops the error for input that retention has deleted too. The member's first fetch reports that.
+func ignoreDeletedInput(err error) error {
+	if errors.Is(err, kerr.OffsetOutOfRange) {
+		return nil
+	}
+	return err
 }
 
 // retentionExplains reports whether retention can have turned the values of a checkpoint into those that were found.
@@ -92,7 +142,7 @@ func (r *restore) deletedUnderWriter(ctx context.Context, l layout) (int64, erro
 // returns this member's lifetime unless the evidence rules that out.
 //
 // The evidence is the age of a commit's horizon at the time of that commit. It exceeds the writer's lifetime by less
-// than one step of the horizon.
+// than one step of the horizon, unless the loop was behind. Then the estimate is too long, and excuses less.
 func (r *restore) lifetimeOfWriter(ctx context.Context, l layout) (time.Duration, error) {
 	e := &r.evidence
 	lifetime := r.topics.Lifetime

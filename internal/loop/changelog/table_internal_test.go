@@ -13,7 +13,7 @@ func TestAMemberNoticesThatItsOwnClockWasAhead(t *testing.T) {
 	s := store.New(time.Minute, nil)
 	table := &Table{partitions: map[int32]*partition{0: {restore: &restore{store: s}}}}
 	refresh := func(at time.Time) error {
-		txn := store.NewTxn(nil, nil, at)
+		txn := store.NewTxn(nil, nil, store.At(at))
 		txn.Change(s)
 		txn.Commit()
 		return table.checkClock()

@@ -40,6 +40,10 @@ func (s Spec) leastRetentionMillis() int64 {
 	return 2 * max(1, s.Lifetime.Milliseconds())
 }
 
+// longestOutage is how much longer than needed a new changelog keeps its records. Kafka keeps the input that long by
+// default, so the values outlast any outage that the input does.
+const longestOutage = 7 * 24 * time.Hour
+
 // Topics describes and checks a table's changelog and its input topic, and creates the changelog.
 type Topics struct {
 	Spec
@@ -190,7 +194,7 @@ func (t Topics) recommendedConfigs() map[string]string {
 		configs[cleanupPolicy] = "compact,delete"
 		configs[timestampType] = "CreateTime"
 		configs[retentionBytes] = "-1"
-		configs[retentionMs] = strconv.FormatInt(t.leastRetentionMillis()+(24*time.Hour).Milliseconds(), 10)
+		configs[retentionMs] = strconv.FormatInt(t.leastRetentionMillis()+longestOutage.Milliseconds(), 10)
 	}
 	return configs
 }

@@ -15,10 +15,11 @@ import (
 // Txn is a table's part of a transaction.
 type Txn struct {
 	table      *Table
-	partitions map[int32]*partition  // the assigned partitions, as of Begin or SetCheckpoints
-	changes    *store.Txn            // what the commit does to the stores
-	unwritten  []batch               // the batches that Write has yet to produce
-	err        atomic.Pointer[error] // the first error of a changelog record
+	partitions map[int32]*partition       // the assigned partitions, as of Begin or SetCheckpoints
+	times      map[*store.Store]time.Time // the time of each partition's input at its offset in this transaction
+	changes    *store.Txn                 // what the commit does to the stores
+	unwritten  []batch                    // the batches that Write has yet to produce
+	err        atomic.Pointer[error]      // the first error of a changelog record
 }
 
 // batch is what a transaction writes to one partition of the changelog.
@@ -36,7 +37,9 @@ func (t *Table) Begin(calls []*store.Writes, offsets []scheduler.Offset, before 
 	if before != nil {
 		earlier = before.changes
 	}
-	txn := &Txn{table: t, partitions: t.assigned(), changes: store.NewTxn(calls, earlier, time.Now())}
+	txn := &Txn{table: t, partitions: t.assigned()}
+	txn.noteInputTimes(offsets)
+	txn.changes = store.NewTxn(calls, earlier, txn.timeOf)
 	for _, o := range offsets {
 		change, text := txn.checkpointAt(o)
 		if entries := change.Entries(); len(entries) > 0 {
@@ -45,6 +48,20 @@ func (t *Table) Begin(calls []*store.Writes, offsets []scheduler.Offset, before 
 	}
 	return txn
 }
+
+// noteInputTimes notes the time of each partition's input at its offset.
+func (txn *Txn) noteInputTimes(offsets []scheduler.Offset) {
+	if txn.table.cfg.Lifetime == 0 {
+		return
+	}
+	txn.times = make(map[*store.Store]time.Time, len(offsets))
+	for _, o := range offsets {
+		p := txn.partitions[o.Partition.Index]
+		txn.times[p.store] = p.store.InputTime(o.Position.Offset)
+	}
+}
+
+func (txn *Txn) timeOf(s *store.Store) time.Time { return txn.times[s] }
 
 // BeginTrial prepares a transaction that only tests whether the writes of a probe are accepted. It is always aborted.
 func (t *Table) BeginTrial(probe *store.Writes, index int32) *Txn {
@@ -62,6 +79,7 @@ func (txn *Txn) checkpointAt(o scheduler.Offset) (*store.Change, string) {
 // SetCheckpoints sets the Checkpoint of each offset with which the transaction is committed.
 func (txn *Txn) SetCheckpoints(offsets []scheduler.Offset) {
 	txn.partitions = txn.table.assigned() // a partition may have been restored since the transaction was written ahead
+	txn.noteInputTimes(offsets)
 	for i, o := range offsets {
 		_, offsets[i].Checkpoint = txn.checkpointAt(o)
 	}

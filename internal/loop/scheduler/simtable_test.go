@@ -85,7 +85,7 @@ func (w *world) useTable(inv *invocation) {
 		verdict := verdictOf(inv.result, r)
 		if r.key != 0 && verdict != scheduler.Requeue {
 			partition, key := int32(slices.Index(w.logs, r.log)), []byte{byte(r.key)}
-			if e, _ := inv.writes.Get(partition, key, w.time); e != "" {
+			if e, _ := inv.writes.Get(partition, key, store.At(w.time())); e != "" {
 				inv.read[r.entry] = e.Value()
 			}
 			inv.writes.Set(partition, key, []byte("first try"), w.time(), step)
@@ -105,7 +105,7 @@ func (w *world) newTxn(calls []*call) *store.Txn {
 			writes = append(writes, w.calls[c].writes)
 		}
 	}
-	return store.NewTxn(writes, w.txn, w.time())
+	return store.NewTxn(writes, w.txn, store.At(w.time()))
 }
 
 func (w *world) prepareAhead(a scheduler.WriteAhead[*record]) {

@@ -69,9 +69,16 @@ func newDigests(lifetime time.Duration, horizon int64) digests {
 }
 
 // HorizonStep returns the length of a period, and so the steps in which the horizon moves. At a commit, the horizon is
-// older than the lifetime by less than one step.
+// older than the lifetime by less than one step, unless the loop is behind.
 func HorizonStep(lifetime time.Duration) time.Duration {
 	return max(time.Second, lifetime/periodsPerLifetime)
+}
+
+// NextHorizonAt returns the first time after now that gives a commit a later horizon than now does.
+func NextHorizonAt(lifetime time.Duration, now time.Time) time.Time {
+	length := HorizonStep(lifetime).Milliseconds()
+	number := now.Add(-lifetime).UnixMilli() / length
+	return time.UnixMilli((number + 1) * length).Add(lifetime)
 }
 
 // counts reports whether s is a value, and is not older than the horizon.

@@ -15,6 +15,8 @@ type Base struct {
 	entries keymap.Map // has the values, and no tombstones
 	bytes   int64      // the total size of the keys and values in entries
 	digests digests
+
+	inputEnds []inputEnd // oldest first
 }
 
 // put stores e, or deletes its key if e is a tombstone or older than the horizon. It returns the key's previous entry,

@@ -25,7 +25,7 @@ func begin(s *store.Store, key string, value []byte, at time.Time, before *store
 	w.Set(0, []byte(key), value, at, 0)
 	w.Finish()
 	w.Keep()
-	return store.NewTxn([]*store.Writes{w}, before, at)
+	return store.NewTxn([]*store.Writes{w}, before, store.At(at))
 }
 
 func TestALateCommitDoesNotReachTheNextAssignment(t *testing.T) {
@@ -35,10 +35,10 @@ func TestALateCommitDoesNotReachTheNextAssignment(t *testing.T) {
 	next.Load([]*kgo.Record{{Key: []byte("a"), Value: []byte("2")}}, 2)
 	late.Commit()
 
-	e, err := writesTo(next).Get(0, []byte("a"), time.Now)
+	e, err := writesTo(next).Get(0, []byte("a"), store.At(time.Now()))
 	require.NoError(t, err)
 	require.Equal(t, "2", e.Value())
-	_, err = writesTo(old).Get(0, []byte("a"), time.Now)
+	_, err = writesTo(old).Get(0, []byte("a"), store.At(time.Now()))
 	require.ErrorIs(t, err, store.ErrClosed)
 }
 

@@ -8,8 +8,8 @@ import (
 
 // Txn is what one transaction changes in the stores. If it is aborted, it needs no call: its calls are discarded.
 type Txn struct {
-	now     time.Time // the time from which the commit computes its horizons
-	before  *Txn      // the transaction that was being committed when this one was written ahead, or nil
+	timeOf  func(*Store) time.Time // returns the time from which the commit computes a store's horizon
+	before  *Txn                   // the transaction that was being committed when this one was written ahead, or nil
 	changes map[*Store]*Change
 }
 
@@ -23,9 +23,10 @@ type Change struct {
 }
 
 // NewTxn returns the transaction of some calls, in the order of their commit. before is the transaction that is being
-// committed while this one is written ahead, or nil.
-func NewTxn(calls []*Writes, before *Txn, now time.Time) *Txn {
-	t := &Txn{now: now, before: before, changes: make(map[*Store]*Change)}
+// committed while this one is written ahead, or nil. The commit expires the values that are a lifetime older than
+// timeOf their store.
+func NewTxn(calls []*Writes, before *Txn, timeOf func(*Store) time.Time) *Txn {
+	t := &Txn{timeOf: timeOf, before: before, changes: make(map[*Store]*Change)}
 	for _, w := range calls {
 		for i := range w.versions {
 			v := &w.versions[i]
@@ -34,6 +35,9 @@ func NewTxn(calls []*Writes, before *Txn, now time.Time) *Txn {
 	}
 	return t
 }
+
+// At returns a timeOf for [NewTxn] that is the same for all stores.
+func At(now time.Time) func(*Store) time.Time { return func(*Store) time.Time { return now } }
 
 // Change returns what t changes in a store. Even without writes, it may declare values expired.
 func (t *Txn) Change(s *Store) *Change {
@@ -46,7 +50,7 @@ func (t *Txn) Change(s *Store) *Change {
 	if t.before != nil && t.before.changes[s] != nil {
 		previous = t.before.changes[s].digests // the base may not have that commit yet
 	}
-	expiredBefore := t.now.Add(-s.lifetime).UnixMilli()
+	expiredBefore := t.timeOf(s).Add(-s.lifetime).UnixMilli()
 	t.changes[s] = &Change{digests: previous.expiredUpTo(expiredBefore)}
 	return t.changes[s]
 }

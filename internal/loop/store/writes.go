@@ -51,9 +51,9 @@ func NewWrites(records int, storeOf func(partition int32) *Store) *Writes {
 // ErrClosed is returned for a partition that the member has lost during the call.
 var ErrClosed = errors.New("the member has lost the partition, and the call will not be committed")
 
-// Get returns a key's entry as the call sees it, or "" if the key has no value or its value has expired. The key must
-// not change during the call.
-func (w *Writes) Get(partition int32, key []byte, now func() time.Time) (keymap.Entry, error) {
+// Get returns a key's entry as the call sees it, or "" if the key has no value or its value has expired by timeOf its
+// store. The key must not change during the call.
+func (w *Writes) Get(partition int32, key []byte, timeOf func(*Store) time.Time) (keymap.Entry, error) {
 	s := w.storeOf(partition)
 	hash := hashOf(key)
 	var e keymap.Entry
@@ -69,7 +69,7 @@ func (w *Writes) Get(partition int32, key []byte, now func() time.Time) (keymap.
 	if !e.HasValue() {
 		return "", nil
 	}
-	hasExpired := s.lifetime > 0 && now().Sub(time.UnixMilli(e.Millis())) > s.lifetime
+	hasExpired := s.lifetime > 0 && timeOf(s).Sub(time.UnixMilli(e.Millis())) > s.lifetime
 	if hasExpired {
 		return "", nil
 	}

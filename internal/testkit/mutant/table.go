@@ -168,6 +168,11 @@ func init() {
 		tableMutant("table/spacing-holds-up-retries", otherTest, spacing, "|| sp.isWaived ", ""),
 		tableMutant("table/spacing-holds-up-a-full-buffer", "TestACommitThatEmptiesAFullBufferDoesNotWait", spacing, " || s.waitsForBuffer()", ""),
 		tableMutant("table/each-writes-without-a-limit", "TestEachEndsItsCallOnceItsWritesTakeAQuarterOfTheBuffer", "txnloop/each.go", " || tx.hasWrittenEnough()", ""),
-		tableMutant("table/warns-of-old-input-in-each-call", "TestInputThatIsOlderThanTheExpiryWarnsOnce", "txnloop/table.go", ".Swap(true)", ".Load()"),
+		tableMutant("table/hides-a-value-from-a-record-that-has-waited", "TestAValueOutlivesTheInputThatWasWrittenBeforeItExpired",
+			"internal/loop/store/inputtime.go", "r.Timestamp.After(now)", "true"),
+		tableMutant("table/frees-a-value-that-waiting-input-needs", "TestAValueOutlivesTheInputThatWasWrittenBeforeItExpired",
+			"internal/loop/store/inputtime.go", "e.offset <= offset", "true"),
+		tableMutant("table/excuses-values-that-waiting-input-needs", "TestInputThatNeedsAValueWhichRetentionHasDeletedStopsTheLoop",
+			changelogDir+"retention.go", "next.Timestamp.After(expiredAt)", "!expiredAt.IsZero()"),
 	)
 }

@@ -24,6 +24,12 @@ func (ms *membership) checkPosition(a *assignment, f *kgo.FetchPartition) (failu
 		a.rewindTo = &scheduler.Position{Offset: a.next, LeaderEpoch: -1}
 		err := partitionErr(a.id.Topic, a.id.Index, changelog.WentBack(a.next, first))
 		failures = append(failures, *scheduler.Ending(OpReset, 0, err))
+	case first < a.next && !a.hasRecords && !ms.cfg.hasChosenReset:
+		// kgo has seen no truncation, and has no last record to go back from. It would repeat the whole partition.
+		a.rewindTo = &scheduler.Position{Offset: a.next, LeaderEpoch: -1}
+		err := fmt.Errorf("the group's offset %d is beyond the log's end: reset it to the first record that was not processed, "+
+			"or pass a kgo.ConsumeResetOffset that says where to continue", a.next)
+		failures = append(failures, *scheduler.Ending(OpReset, 0, partitionErr(a.id.Topic, a.id.Index, err)))
 	case first < a.next:
 		failures = append(failures, a.jumpTo(first))
 	case first > a.next && f.LogStartOffset > a.next:

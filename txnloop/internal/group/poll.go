@@ -124,7 +124,7 @@ func (ms *membership) take(fetches kgo.Fetches) (result scheduler.Fetched[*kgo.R
 				f := &topic.Partitions[i]
 				a := ms.owned.partitions[partitionKey{topic.Topic, f.Partition}]
 				if f.Err != nil {
-					failures = append(failures, failureOf(topic.Topic, f, a))
+					failures = append(failures, ms.failureOf(topic.Topic, f, a))
 				}
 				if a == nil || len(f.Records) == 0 || a.rewindTo != nil {
 					continue

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/loop/changelog"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
@@ -60,7 +61,7 @@ func (e noticeError) Unwrap() error { return e.error }
 
 // failureOf describes the error of a polled partition. If kgo has reset the position after a truncation, it moves a's
 // position too. a is nil if the member does not own the partition. Source.mu is held.
-func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Failure {
+func (ms *membership) failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Failure {
 	err := f.Err
 	if transport.IsPollNotice(topic, err) {
 		return scheduler.Failure{Op: "poll", Err: noticeError{err}}
@@ -73,8 +74,11 @@ func failureOf(topic string, f *kgo.FetchPartition, a *assignment) scheduler.Fai
 		failure.Err = fmt.Errorf("%w: %w", failure.Err, err)
 		return failure
 	}
+	isOutOfRange := errors.Is(err, kerr.OffsetOutOfRange) && a != nil // kgo returns it only with NoResetOffset
 	switch {
-	case errors.Is(err, kerr.OffsetOutOfRange) && a != nil: // kgo returns it only with NoResetOffset
+	case isOutOfRange && ms.cfg.NeedsWholeInput:
+		err = member.Permanent(fmt.Errorf("%w: %w", changelog.OutOfRange(a.next), err))
+	case isOutOfRange:
 		err = member.Permanent(fmt.Errorf("offset %d is not in the log, and kgo.NoResetOffset is set: reset the group's offset: %w", a.next, err))
 	case errors.Is(err, kgo.ErrMaxDecompress):
 		err = member.Permanent(fmt.Errorf("raise kgo.MaxDecompressBatchBytes, or move the group's offset past the batch: %w", err))
