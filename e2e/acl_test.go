@@ -157,7 +157,7 @@ func TestAUserWithTheRequiredACLs(t *testing.T) {
 				p.Produce(l.Ctx(), record(0, string(r.Value)), nil)
 				read[l.input][r.Partition] = kgo.EpochOffset{Epoch: r.LeaderEpoch, Offset: r.Offset + 1}
 			})
-			require.NoError(t, s.SendOffsets(l.Ctx(), read, txnsession.GroupOf(cl)))
+			require.NoError(t, s.SendOffsets(l.Ctx(), read, txnsession.PolledBy(cl, nil).Group))
 			require.NoError(t, s.Commit(l.Ctx()))
 			want = append(want, v)
 		}

@@ -44,7 +44,7 @@ func TestEachUnreportedDropIsCounted(t *testing.T) {
 			p.Produce(k.Context(), new(kgo.Record), nil)
 			require.Error(k, p.ProduceSync(k.Context(), new(kgo.Record)).FirstErr())
 		}
-		require.NoError(k, s.Close(k.Context()))
+		require.ErrorIs(k, s.Close(k.Context()), txnsession.ErrState)
 		p.Produce(k.Context(), new(kgo.Record), nil)
 		require.NoError(k, p.Close(k.Context()))
 		k.requireValues(values{"dropped_records no_transaction": 3, "dropped_records session_ended": 1})

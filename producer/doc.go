@@ -30,7 +30,8 @@
 // A record is rejected instead if no transaction is open to it, if the producer
 // is closed, or with kgo.ErrMaxBuffered. Its promise gets the error. If it has
 // no promise, the open transaction fails. If there is none, or the record comes
-// from TryProduce, it is logged as an error and counted in a metric.
+// from TryProduce, it is logged as an error and counted in a metric. After Produce,
+// the session's next Begin or Close also fails once, unless the session is a pool's.
 //
 // # Limits
 //

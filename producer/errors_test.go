@@ -101,7 +101,7 @@ func TestRecordBeforeBeginIsLoggedIfItHasNoPromise(t *testing.T) {
 	p.Produce(t.Context(), &kgo.Record{Topic: "promised"}, func(*kgo.Record, error) {})
 	p.Produce(t.Context(), &kgo.Record{Topic: "first"}, nil)
 	p.Produce(t.Context(), &kgo.Record{Topic: "second"}, nil)
-	require.NoError(t, p.Close(t.Context()))
+	require.ErrorContains(t, p.Close(t.Context()), "a record without a promise was dropped")
 	require.Equal(t, 1, strings.Count(log.String(), "between Begin and Commit"))
 	require.Contains(t, log.String(), "topic: first")
 }

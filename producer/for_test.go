@@ -31,8 +31,8 @@ func TestForReturnsOneProducer(t *testing.T) {
 	another, err := producer.New(s)
 	require.NoError(t, err)
 	require.NoError(t, another.Close(t.Context()))
-	later, err := producer.For(s, kgo.DisableIdempotentWrite())
-	require.NoError(t, err, "later options are not read")
+	later, err := producer.For(s)
+	require.NoError(t, err, "a call without options looks the producer up")
 	for _, p := range got {
 		require.Same(t, later, p)
 	}
@@ -73,63 +73,69 @@ func TestForProducerIsClosedWithItsSession(t *testing.T) {
 	})
 }
 
-// docs/transactions.md advises setting each record's Topic to write to several topics.
-func TestLaterCallsOfForIgnoreTheirDefaultTopic(t *testing.T) {
-	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+// The error advises setting each record's Topic.
+func TestRecordsOwnTopicWinsOverTheDefaultOfFor(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		session := e.Initialized("orders-0")
-		e.Begin(session, "tea")
-		p, err := producer.For(session, kgo.DefaultProduceTopic("payments"))
-		require.NoError(t, err)
-		p.Produce(t.Context(), &kgo.Record{Topic: bubble.IfFollowed(isFollowed, "payments", ""), Value: []byte("250")}, nil)
+		e.Begin(session, "tea").Produce(t.Context(), &kgo.Record{Topic: "bills", Value: []byte("250")}, nil)
 		require.NoError(t, session.Commit(t.Context()))
-		e.RequireOrders(bubble.IfFollowed(isFollowed, "tea", "tea 250"))
+		e.RequireOrders("tea")
+		e.RequireCommitted("bills", "250")
 	})
 }
 
-func forTopic(t *testing.T, s *txnsession.Session, topic string) {
-	t.Helper()
-	_, err := producer.For(s, kgo.DefaultProduceTopic(topic))
+func TestForRejectsAnotherRoute(t *testing.T) {
+	type wrapped struct {
+		kgo.ProducerOpt
+
+		_ int
+	}
+	s := offline(t)
+	orders := kgo.DefaultProduceTopic("orders")
+	_, err := producer.For(s, orders)
+	require.NoError(t, err)
+	for _, opts := range [][]kgo.ProducerOpt{
+		{kgo.ProducerLinger(time.Second)},
+		{kgo.DefaultProduceTopic("audit")},
+		{wrapped{ProducerOpt: kgo.DefaultProduceTopic("audit")}},
+		{orders, kgo.DefaultProduceTopicAlways()},
+		{orders, kgo.RecordPartitioner(kgo.ManualPartitioner())},
+	} {
+		_, err = producer.For(s, opts...)
+		require.ErrorAs(t, err, new(*producer.OptionError))
+	}
+	_, err = producer.For(s, kgo.DefaultProduceTopic("orders"), kgo.ProducerLinger(time.Second))
 	require.NoError(t, err)
 }
 
-func TestForWarnsOnceOfAnotherTopic(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
-		log := k.logging()
-		for _, id := range []string{"a", "b"} {
-			s := k.Session(k.nc, id)
-			forTopic(t, s, "orders")
-			forTopic(t, s, "audit")
-			require.Len(t, log.Lines(""), 1)
-			require.Len(t, log.Lines("topic=orders ignored_topic=audit"), 1)
-			bubble.Pass(10 * time.Second)
-		}
-	})
-}
-
-func TestForReadsLaterOptionsOnceInTenSecondsPerNetclient(t *testing.T) {
-	inBubble(t, func(t *testing.T, k *kit) {
-		log := k.logging()
-		s, other := k.Session(k.nc, "a"), k.Session(k.nc, "b")
-		for range 100 {
-			forTopic(t, s, "orders")
-		}
-		bubble.Pass(10 * time.Second)
-		_, err := producer.For(s, kgo.ProducerLinger(0))
+// The second request relies on its keys, so it must not get the first one's partitioner.
+func TestForWithoutOptionsIsALookupOnlyWithinOneRequest(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		pool, err := txnsession.NewPool(e.Client, "shop", 1)
 		require.NoError(t, err)
-		require.Empty(t, log.Lines(""), "no call has named another topic")
-
-		bubble.Pass(9 * time.Second)
-		forTopic(t, other, "orders")
-		forTopic(t, other, "audit")
-		require.Empty(t, log.Lines(""), "the options were not read")
-		bubble.Pass(time.Second)
-		forTopic(t, other, "audit")
-		require.Len(t, log.Lines("topic=orders ignored_topic=audit"), 1)
+		defer pool.Close(t.Context())
+		require.NoError(t, pool.Initialize(t.Context()))
+		lookUp := func(_ context.Context, s *txnsession.Session) error {
+			_, err := producer.For(s)
+			return err
+		}
+		require.NoError(t, pool.Do(t.Context(), func(ctx context.Context, s *txnsession.Session) error {
+			_, err := producer.For(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+			require.NoError(t, err)
+			return lookUp(ctx, s)
+		}))
+		require.ErrorContains(t, pool.Do(t.Context(), lookUp), "RecordPartitioner")
 	})
 }
 
-func TestForRarelyReadsTheUsualOptions(t *testing.T) {
+func TestForDoesNotReadTheSameOptionsAgain(t *testing.T) {
 	s := offline(t)
-	allocs := testing.AllocsPerRun(2000, func() { _, _ = producer.For(s, kgo.DefaultProduceTopic("orders")) })
-	require.LessOrEqual(t, allocs, 2.0, "only the option itself; reading it takes a kgo client")
+	opts := []kgo.ProducerOpt{kgo.DefaultProduceTopic("orders")}
+	require.Zero(t, testing.AllocsPerRun(100, func() { _, _ = producer.For(s, opts...) }))
+}
+
+func TestForDoesNotReadOptionsThatRouteNothing(t *testing.T) {
+	s := offline(t)
+	allocs := testing.AllocsPerRun(100, func() { _, _ = producer.For(s, kgo.RecordDeliveryTimeout(time.Minute)) })
+	require.Less(t, allocs, 20.0, "reading an option takes a kgo client, and hundreds of allocations")
 }

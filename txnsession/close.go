@@ -26,7 +26,7 @@ const closeGrace = 100 * time.Millisecond
 // has 2 s for its abort, so that a deferred Close(ctx) works after SIGTERM has
 // canceled ctx. An error means that the abort failed or that the wait was interrupted.
 // The transaction's timeout or the ID's next Initialize then aborts the transaction.
-// The session is closed in any case.
+// Close also reports a dropped record, as [Session.Begin] does. The session is closed in any case.
 //
 // Close logs a warning if it aborts records although nothing has failed and no
 // context is done, since a call of Commit is then probably missing.
@@ -96,6 +96,7 @@ func (s *Session) closeWithin(ctx context.Context) error {
 
 	s.mu.Lock()
 	t := s.txn
+	dropErr := s.takeDroppedLocked()
 	s.setState(statemachine.Close, nil)
 	s.mu.Unlock()
 	abortResult := err
@@ -114,7 +115,7 @@ func (s *Session) closeWithin(ctx context.Context) error {
 	}()
 	joinErr := awaitClose(ctx, joined)
 	producerErr := s.closeProducer(ctx)
-	err = errors.Join(err, joinErr, producerErr)
+	err = errors.Join(err, joinErr, producerErr, dropErr)
 	if s.closeLane != nil {
 		s.closeLane()
 	}

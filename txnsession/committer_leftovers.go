@@ -48,7 +48,7 @@ type Leftover struct {
 // of its PreparedTxn.
 func (l Leftover) String() string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "%s: %s", l.TransactionalID, l.State)
+	fmt.Fprintf(&b, "%s: %s", printableID(l.TransactionalID), l.State)
 	if l.StartMillis > 0 {
 		fmt.Fprintf(&b, " since %s", time.UnixMilli(l.StartMillis).UTC().Format(time.RFC3339))
 	}

@@ -88,7 +88,7 @@ func TestResumeReportsACommitOfAnOlderClient(t *testing.T) {
 	}
 }
 
-func TestCompleteWarnsOfATransactionThatIsNotCommitted(t *testing.T) {
+func TestCompleteFailsForAStoredTransactionThatWasAborted(t *testing.T) {
 	const warning = "WARN Complete has no transaction to end"
 	onTV2(t, func(t *testing.T, k *kit) {
 		log := k.withLog()
@@ -114,10 +114,17 @@ func TestCompleteWarnsOfATransactionThatIsNotCommitted(t *testing.T) {
 		require.Error(t, resumed.Commit(k.Ctx()))
 		for _, s := range []*txnsession.Session{s, resumed} {
 			verdict, err := s.Complete(k.Ctx(), lost)
-			require.NoError(t, err)
+			require.True(t, txnsession.IsNotCommitted(err), "%v", err)
 			require.Equal(t, txnsession.Aborted, verdict)
 		}
-		require.Len(t, log.Lines(warning), 2)
+		require.Empty(t, log.Lines(warning))
+
+		bare := txnsession.PreparedTxn{TransactionalID: "id", ProducerID: committed.ProducerID, ProducerEpoch: committed.ProducerEpoch}
+		verdict, err := s.Complete(k.Ctx(), bare)
+		require.NoError(t, err)
+		require.Equal(t, txnsession.Unknown, verdict)
+		require.Len(t, log.Lines(warning), 1)
+		require.NoError(t, s.Begin(k.Ctx()), "the session is still ready")
 	})
 }
 

@@ -111,3 +111,67 @@ func TestLeaveGroupContextLimitsTheWaitForAnotherMember(t *testing.T) {
 		require.Equal(t, isFollowed, time.Since(began) < 10*time.Second, "it took %v", time.Since(began))
 	})
 }
+
+// pollOrders returns the first poll of a new consumer with manual commits, whose other settings are kgo's defaults.
+func pollOrders(e *bubble.Env, opts ...kgo.Opt) (*kgo.Client, txnsession.Polled) {
+	opts = append(opts, kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit())
+	consumer, err := kgo.NewClient(append(e.Cluster.Opts(), opts...)...)
+	require.NoError(e.T, err)
+	e.T.Cleanup(consumer.CloseAllowingRebalance)
+	fetches := consumer.PollFetches(e.Within(time.Minute))
+	require.NoError(e.T, fetches.Err())
+	return consumer, txnsession.PolledBy(consumer, fetches)
+}
+
+func TestGroupOfIsAcceptedOnlyIfNoRebalanceCanHappen(t *testing.T) {
+	eager, blocking := kgo.Balancers(kgo.RangeBalancer()), kgo.BlockRebalanceOnPoll()
+	for name, c := range map[string]struct {
+		opts       []kgo.Opt
+		isAccepted bool
+	}{
+		"the defaults":       {nil, false},
+		"only eager":         {[]kgo.Opt{eager}, false},
+		"only blocking":      {[]kgo.Opt{blocking}, false},
+		"eager and blocking": {[]kgo.Opt{eager, blocking}, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				e.Produce(&kgo.Record{Topic: "orders"})
+				consumer, polled := pollOrders(e, c.opts...)
+				session := e.Initialized("biller")
+				e.Begin(session)
+				err := session.SendOffsets(t.Context(), polled.Offsets, txnsession.GroupOf(consumer))
+				if c.isAccepted {
+					require.NoError(t, err)
+				} else {
+					require.ErrorContains(t, err, "call PolledBy")
+				}
+			})
+		})
+	}
+}
+
+func TestOffsetsOfRecordsThatMayBeAbortedAreRejected(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.Write("tea") // in a transaction
+		_, polled := pollOrders(e)
+		session := e.Initialized("biller")
+		e.Begin(session)
+		err := session.SendOffsets(t.Context(), polled.Offsets, polled.Group)
+		require.ErrorContains(t, err, "kgo.FetchIsolationLevel(kgo.ReadCommitted())")
+		require.NoError(t, session.Abort(t.Context()))
+
+		e.Begin(session)
+		require.NoError(t, session.SendOffsets(t.Context(), polled.Offsets, exportedFields(polled.Group)), "as PolledBy advises")
+	})
+}
+
+func TestInputWithoutTransactionsNeedsNoIsolationLevel(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		e.Produce(&kgo.Record{Topic: "orders"})
+		_, polled := pollOrders(e)
+		session := e.Initialized("biller")
+		e.Begin(session)
+		require.NoError(t, commitStreamTask(t.Context(), session, polled))
+	})
+}

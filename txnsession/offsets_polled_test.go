@@ -221,8 +221,7 @@ func TestForwardingToTheInputIsLogged(t *testing.T) {
 }
 
 // Another member commits the order while the first one works on it, and the partition then returns.
-// docs/recipes/consumer-group.md advises calling PolledBy immediately after the poll.
-func TestMembershipThatIsReadLateCommitsAnOrderAgain(t *testing.T) {
+func TestOrderOfAnotherMemberIsNotCommittedAgain(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		e.Write("tea")
 		opts := []kgo.Opt{kgo.DisableAutoCommit(), kgo.Balancers(kgo.RangeBalancer())}
@@ -245,8 +244,12 @@ func TestMembershipThatIsReadLateCommitsAnOrderAgain(t *testing.T) {
 		if !isFollowed {
 			polled.Group = txnsession.GroupOf(slow)
 		}
-		require.Equal(t, isFollowed, txnsession.IsAbortable(bill("slow", polled)))
-		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"quick"}, []string{"quick", "slow"})...)
+		err := bill("slow", polled)
+		require.True(t, txnsession.IsAbortable(err), "%v", err)
+		if !isFollowed {
+			require.ErrorContains(t, err, "call PolledBy right after the poll")
+		}
+		e.RequireCommitted("bills", "quick")
 	})
 }
 

@@ -219,7 +219,7 @@ func TestSendOffsetsAfterAMemberEpochBump(t *testing.T) {
 		k.produceOutside(k.Topic, 0, "input")
 		require.NoError(t, one.PollFetches(k.Ctx()).Err())
 		s := k.begun("id")
-		stale := txnsession.GroupOf(one)
+		stale := txnsession.PolledBy(one, nil).Group
 		require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0), stale))
 		require.NoError(t, s.Commit(k.Ctx()))
 
@@ -231,10 +231,10 @@ func TestSendOffsetsAfterAMemberEpochBump(t *testing.T) {
 			require.NoError(t, s.Abort(k.Ctx()))
 			require.NoError(t, s.Begin(k.Ctx()))
 		}
-		require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0), txnsession.GroupOf(one)))
+		require.NoError(t, s.SendOffsets(k.Ctx(), k.offsets(0), txnsession.PolledBy(one, nil).Group))
 		require.NoError(t, s.Commit(k.Ctx()))
 
-		left := txnsession.GroupOf(two)
+		left := txnsession.PolledBy(two, nil).Group
 		two.Close()
 		require.NoError(t, s.Begin(k.Ctx()))
 		var err error
@@ -257,7 +257,8 @@ func commitStreamTask(ctx context.Context, session *txnsession.Session, polled t
 func TestKIPStreamTaskCommitsItsOffsets(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		e.Write("a")
-		opts := append(e.Cluster.Opts(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit())
+		opts := append(e.Cluster.Opts(), kgo.ConsumerGroup("billing"), kgo.ConsumeTopics("orders"), kgo.DisableAutoCommit(),
+			kgo.FetchIsolationLevel(kgo.ReadCommitted()))
 		consumer, err := kgo.NewClient(opts...)
 		require.NoError(t, err)
 		defer consumer.Close()

@@ -233,8 +233,8 @@ func TestOwnershipIsVerifiedOnce(t *testing.T) {
 				}
 				p := k.processor("id", make(map[string]int), c.opts...)
 				batches := p.poll(2)
-				require.NoError(t, p.commit(batch{Polled: txnsession.Polled{Offsets: k.offsets(1), Group: txnsession.GroupOf(p.cl)}}))
-				require.Zero(t, k.Requests(kmsg.DescribeGroups), "GroupOf is not checked")
+				require.NoError(t, p.commit(batch{Polled: txnsession.Polled{Offsets: k.offsets(1), Group: exportedFields(txnsession.GroupOf(p.cl))}}))
+				require.Zero(t, k.Requests(kmsg.DescribeGroups), "metadata that the caller has built is not checked")
 				require.NoError(t, p.commit(batches...))
 				p.poll(1)[0].Rewind()
 				p.s = k.ready("another session")
@@ -292,7 +292,7 @@ func TestPendingOffsetsBlockVerification(t *testing.T) {
 		p := k.processor("id", make(map[string]int), kgo.InstanceID("static"))
 		batches := p.poll(1)
 		other := k.begun("other")
-		require.NoError(t, other.SendOffsets(k.Ctx(), k.offsets(0), txnsession.GroupOf(p.cl)))
+		require.NoError(t, other.SendOffsets(k.Ctx(), k.offsets(0), exportedFields(txnsession.GroupOf(p.cl))))
 		require.ErrorIs(t, p.commit(batches...), kerr.UnstableOffsetCommit)
 		require.NoError(t, other.Commit(k.Ctx()))
 		p.k.fill("next")
@@ -302,4 +302,9 @@ func TestPendingOffsetsBlockVerification(t *testing.T) {
 		}
 		require.Equal(t, 1, p.done["order"])
 	})
+}
+
+// exportedFields returns a copy that SendOffsets takes as it is.
+func exportedFields(g txnsession.GroupMetadata) txnsession.GroupMetadata {
+	return txnsession.GroupMetadata{Group: g.Group, Generation: g.Generation, MemberID: g.MemberID, InstanceID: g.InstanceID}
 }

@@ -114,7 +114,7 @@ func TestPoolDoReportsAnUnsentCommitAsNotCommitted(t *testing.T) {
 		p := k.pool(1)
 		cut := k.inject(kmsg.Produce, faultnet.CutBefore, forever, 0)
 		err := p.Do(k.Within(time.Second), func(_ context.Context, s *txnsession.Session) error {
-			out, err := producer.For(s, kgo.DefaultProduceTopic(k.Topic))
+			out, err := producer.For(s, kgo.DefaultProduceTopic(k.Topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 			require.NoError(t, err)
 			out.Produce(context.Background(), kgo.StringRecord("a"), nil)
 			return nil

@@ -32,9 +32,10 @@ func ExamplePool() {
 		return
 	}
 
+	toOrders := kgo.DefaultProduceTopic("orders")
 	place := func(order string) error {
 		return pool.Do(ctx, func(ctx context.Context, session *txnsession.Session) error {
-			p, err := producer.For(session, kgo.DefaultProduceTopic("orders"))
+			p, err := producer.For(session, toOrders)
 			if err != nil {
 				return err // Do aborts the transaction.
 			}

@@ -35,7 +35,7 @@ func (k *kit) produceTo(ctx context.Context, s *txnsession.Session, value string
 
 func (k *kit) producerFor(s *txnsession.Session) *producer.Producer {
 	k.Helper()
-	out, err := producer.For(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	out, err := producer.For(s, kgo.DefaultProduceTopic(k.Topic), kgo.RecordPartitioner(kgo.ManualPartitioner()))
 	require.NoError(k, err)
 	return out
 }
@@ -195,14 +195,14 @@ func TestContextOfEndedDoMayBorrowAgain(t *testing.T) {
 		require.NoError(t, err)
 		require.NoError(t, s.Begin(late))
 		k.produceTo(late, s, "acquire")
-		kept.Produce(late, k.newRecord("kept"), nil)
+		require.ErrorIs(t, kept.ProduceSync(late, k.newRecord("late, in a follow-up")).FirstErr(), txnsession.ErrState)
 		require.NoError(t, s.Commit(late))
 
 		plain := k.begun("plain")
 		k.produceTo(late, plain, "another session")
 		require.NoError(t, plain.Commit(late))
 
-		require.Equal(t, []string{"do", "flush", "acquire", "kept", "another session"}, k.committed())
+		require.Equal(t, []string{"do", "flush", "acquire", "another session"}, k.committed())
 		require.Empty(t, log.Lines(""))
 	})
 }

@@ -95,8 +95,8 @@ func unknownIDError(id string) error {
 	if trimPadding(id) == id {
 		return ErrOutcomeLost
 	}
-	text := fmt.Sprintf("the coordinator does not know the transactional ID %q, which has leading or trailing whitespace: "+
-		"if that is not part of the ID, trim the stored text and try again", id)
+	text := fmt.Sprintf("the coordinator does not know the transactional ID %s, which has leading or trailing whitespace: "+
+		"if that is not part of the ID, trim the stored text and try again", printableID(id))
 	return &messageError{text, []error{ErrOutcomeLost}}
 }
 
@@ -122,7 +122,7 @@ func ParsePreparedTxn(s string) (PreparedTxn, error) {
 	case "e":
 		p.Empty = true
 	default:
-		errs = append(errs, fmt.Errorf("invalid flags %q", fields[5]))
+		errs = append(errs, fmt.Errorf("invalid flags %.64q", fields[5]))
 	}
 	if fields[6] != "" {
 		p.Witness = parseWitness(fields[6], &errs)
@@ -141,16 +141,16 @@ func ParsePreparedTxn(s string) (PreparedTxn, error) {
 func parseWitness(s string, errs *[]error) (w Witness) {
 	fields := strings.Split(s, ",")
 	if len(fields) != 4 {
-		*errs = append(*errs, fmt.Errorf("invalid witness %q", s))
+		*errs = append(*errs, fmt.Errorf("invalid witness %.64q", s))
 		return w
 	}
 	topic, err := base64.RawURLEncoding.Strict().DecodeString(fields[0])
 	if err != nil || len(topic) == 0 {
-		*errs = append(*errs, fmt.Errorf("invalid witness topic %q", fields[0]))
+		*errs = append(*errs, fmt.Errorf("invalid witness topic %.64q", fields[0]))
 	}
 	id, err := hex.DecodeString(fields[1])
 	if err != nil || len(id) != len(w.TopicID) {
-		*errs = append(*errs, fmt.Errorf("invalid witness topic ID %q", fields[1]))
+		*errs = append(*errs, fmt.Errorf("invalid witness topic ID %.64q", fields[1]))
 	}
 	w.Topic = string(topic)
 	copy(w.TopicID[:], id)
@@ -163,7 +163,7 @@ func parseWitness(s string, errs *[]error) (w Witness) {
 func parseInt(s string, bits int, errs *[]error) int64 {
 	n, err := strconv.ParseInt(s, 10, bits)
 	if err != nil {
-		*errs = append(*errs, fmt.Errorf("%q is not a %d-bit integer", s, bits))
+		*errs = append(*errs, fmt.Errorf("%.64q is not a %d-bit integer", s, bits))
 	}
 	return n
 }

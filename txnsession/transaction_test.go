@@ -283,18 +283,18 @@ func TestConnectAndWrite(t *testing.T) {
 	(&bubble.Env{T: t, Cluster: cluster, Client: nc}).RequireCommitted("orders", "tea", "cake")
 }
 
-// docs/transactions.md advises producing only between Begin and Commit.
-func TestRecordOutsideBeginAndCommitIsDroppedWithoutAnError(t *testing.T) {
+func TestRecordOutsideBeginAndCommitFailsTheNextBeginOrClose(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		session, orders, err := setUp(t.Context(), e.Client)
 		require.NoError(t, err)
-		defer session.Close(t.Context())
 		defer orders.Close(t.Context())
+		tea := []*kgo.Record{kgo.StringRecord("tea")}
 		orders.Produce(t.Context(), kgo.StringRecord("early"), nil)
-		require.NoError(t, writeAll(t.Context(), session, orders, []*kgo.Record{kgo.StringRecord("tea")}))
+		require.ErrorIs(t, writeAll(t.Context(), session, orders, tea), txnsession.ErrState)
+		require.NoError(t, writeAll(t.Context(), session, orders, tea))
 		orders.Produce(t.Context(), kgo.StringRecord("late"), nil)
-		require.NoError(t, writeAll(t.Context(), session, orders, []*kgo.Record{kgo.StringRecord("cake")}))
-		e.RequireOrders("tea cake")
+		require.ErrorIs(t, session.Close(t.Context()), txnsession.ErrState)
+		e.RequireOrders("tea")
 	})
 }
 

@@ -143,7 +143,9 @@ func TestComplete(t *testing.T) {
 		other.ProducerEpoch++
 		complete(r, other, txnsession.Aborted)
 		require.Equal(t, txnsession.StateClosed, r.State())
-		complete(r, p, txnsession.Aborted)
+		verdict, err := r.Complete(k.Ctx(), p)
+		require.True(t, txnsession.IsNotCommitted(err), "%v", err)
+		require.Equal(t, txnsession.Aborted, verdict)
 
 		s, _ = k.prepared("nothing stored", "x")
 		complete(s, txnsession.PreparedTxn{}, txnsession.Aborted)
@@ -185,7 +187,8 @@ func TestCompleteFindsTheStoredTransaction(t *testing.T) {
 			}
 			s := k.ready(id)
 			verdict, err := s.Complete(k.Ctx(), stored)
-			require.NoError(t, err)
+			require.Equal(t, want == txnsession.Committed, err == nil, "%v", err)
+			require.Equal(t, want == txnsession.Aborted, txnsession.IsNotCommitted(err), "%v", err)
 			require.Equal(t, want, verdict)
 			require.Equal(t, txnsession.StateReady, s.State())
 		}
@@ -203,8 +206,8 @@ func recoverKeeping(ctx context.Context, session *txnsession.Session, stored txn
 		}
 	}
 	verdict, err := session.Complete(ctx, stored) // nothing is open, so this is the verdict on stored
-	if err == nil && verdict != txnsession.Committed && verdict != txnsession.Nothing {
-		return fmt.Errorf("the saved transaction is %s: check its output, and produce what is missing", verdict)
+	if err == nil && verdict == txnsession.Unknown {
+		return fmt.Errorf("the outcome of %s is unknown: check its output, and produce what is missing", stored)
 	}
 	return err
 }
@@ -225,7 +228,7 @@ func TestKeepPreparedReportsALostTransaction(t *testing.T) {
 		twoPhase := txnsession.TwoPhaseCommit()
 		lost := crashAfterPrepare(e, "lost", twoPhase)
 		e.Initialized("lost", twoPhase)
-		require.ErrorContains(t, recoverKeeping(t.Context(), e.NewSession("lost", twoPhase), lost), "the saved transaction is aborted")
+		require.ErrorContains(t, recoverKeeping(t.Context(), e.NewSession("lost", twoPhase), lost), "the stored transaction was aborted")
 
 		// The stored transaction is committed, and the writer has died in the next one.
 		stored := crashAfterPrepare(e, "continued", twoPhase)

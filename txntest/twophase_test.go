@@ -144,11 +144,11 @@ func TestAnotherProcessCompletes(t *testing.T) {
 			require.NotEqual(t, stored.PreparedState(), later.PreparedState())
 			s := recovering(t, c)
 			require.NoError(t, s.InitializeKeepPrepared(ctxOf(t)))
-			for range 2 {
-				_, err := s.Complete(ctxOf(t), stored)
-				require.NoError(t, err)
-				require.Equal(t, txnsession.StateReady, s.State())
-			}
+			_, err := s.Complete(ctxOf(t), stored)
+			require.NoError(t, err, "it aborts the other transaction")
+			_, err = s.Complete(ctxOf(t), stored)
+			require.True(t, txnsession.IsNotCommitted(err), "%v", err)
+			require.Equal(t, txnsession.StateReady, s.State())
 			require.Equal(t, []string{"same", "next"}, committed(t, c))
 			commitsAnother(t, s, "next 2")
 		})

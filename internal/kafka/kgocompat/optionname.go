@@ -38,12 +38,12 @@ func Identify(o any) (string, error) {
 	return name, nil
 }
 
-// MayContain reports whether opts has the named option, or an unrecognized one, which may be or wrap the named option.
-// It lets the caller skip an expensive check of the option's value. The name must be one of those in samples.
-func MayContain(opts []kgo.Opt, name string) bool {
-	return slices.ContainsFunc(opts, func(o kgo.Opt) bool {
+// MayContain reports whether opts has a named option, or an unrecognized one, which may be or wrap a named option.
+// It lets the caller skip an expensive check of the option's value. Each name must be one of those in samples.
+func MayContain[O kgo.Opt](opts []O, names ...string) bool {
+	return slices.ContainsFunc(opts, func(o O) bool {
 		creator := creatorOf(o)
-		return creator == name || creator == "" || wrongNames()[creator]
+		return slices.Contains(names, creator) || creator == "" || wrongNames()[creator]
 	})
 }
 
@@ -105,6 +105,10 @@ func samples() map[string]kgo.Opt {
 		"kgo.WithDecompressor":       kgo.WithDecompressor(nil),
 		"kgo.WithHooks":              kgo.WithHooks(),
 		"kgo.WithLogger":             kgo.WithLogger(nil),
+
+		"kgo.DefaultProduceTopic":       kgo.DefaultProduceTopic(""),
+		"kgo.DefaultProduceTopicAlways": kgo.DefaultProduceTopicAlways(),
+		"kgo.RecordPartitioner":         kgo.RecordPartitioner(nil),
 	}
 }
 

@@ -29,7 +29,7 @@ func (e *Env) Initialized(id string, opts ...txnsession.Opt) *txnsession.Session
 
 // Begin opens a transaction, writes values to orders and returns the producer.
 func (e *Env) Begin(session *txnsession.Session, values ...string) *producer.Producer {
-	p, err := producer.For(session, kgo.DefaultProduceTopic("orders"))
+	p, err := producer.For(session, toOrders)
 	require.NoError(e.T, err)
 	require.NoError(e.T, session.Begin(e.T.Context()))
 	for _, v := range values {
@@ -85,3 +85,5 @@ func (e *Env) SetUpShareGroup(group string) {
 func (e *Env) configure(group string, settings map[string]string) {
 	require.NoError(e.T, shareconsumer.SetGroupConfig(e.T.Context(), e.Client, group, settings))
 }
+
+var toOrders = kgo.DefaultProduceTopic("orders")

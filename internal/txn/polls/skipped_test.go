@@ -8,12 +8,15 @@ import (
 	"github.com/ktxn/ktxn/internal/txn/polls"
 )
 
+// unmoved returns the positions of a consumer that has neither committed nor sought.
+func unmoved() (none polls.Positions) { return none }
+
 // logAfterAbort returns a log whose last transaction had records 0 to 9, and was aborted.
 func logAfterAbort() *polls.Log {
 	log := new(polls.Log)
 	fate := new(polls.Fate)
 	log.Add(tenFrom(0))
-	log.Send(input, 10, fate, nil)
+	log.Send(input, 10, fate, nil, unmoved)
 	fate.Settle(false, true)
 	return log
 }
@@ -21,14 +24,16 @@ func logAfterAbort() *polls.Log {
 // continueWith adds a poll to log, and sends its offset in a new transaction. It returns what that skips.
 func continueWith(log *polls.Log, p polls.Poll, aborts *polls.AbortLog) polls.Skipped {
 	log.Add(p)
-	skipped, _ := log.Send(input, p.Next[input.Topic][0].Offset, new(polls.Fate), aborts)
+	skipped, _ := log.Send(input, p.Next[input.Topic][0].Offset, new(polls.Fate), aborts, unmoved)
 	return skipped
 }
 
-func TestAbortedPollIsReportedOnce(t *testing.T) {
+func TestAbortedPollIsReportedUntilARewindReturnsToIt(t *testing.T) {
 	log := logAfterAbort()
 	require.Equal(t, polls.Skipped{First: 0, Last: 9}, continueWith(log, tenFrom(10), nil))
-	require.Zero(t, continueWith(log, tenFrom(20), nil))
+	require.Equal(t, polls.Skipped{First: 0, Last: 9}, continueWith(log, tenFrom(20), nil))
+	require.Zero(t, log.Rewind(tenFrom(20))[input.Topic][0].Offset)
+	require.Zero(t, continueWith(log, tenFrom(0), nil))
 }
 
 func TestRewindOrRebalanceSkipsNoPoll(t *testing.T) {
@@ -36,7 +41,7 @@ func TestRewindOrRebalanceSkipsNoPoll(t *testing.T) {
 	require.Zero(t, continueWith(logAfterAbort(), afterRebalance(tenFrom(10)), nil))
 
 	log := logAfterAbort()
-	log.Forget(tenFrom(0))
+	log.Rewind(tenFrom(0))
 	require.Zero(t, continueWith(log, tenFrom(10), nil))
 }
 
@@ -47,6 +52,7 @@ func TestAbortWithoutOffsetsSkipsOnlyThePollBeforeIt(t *testing.T) {
 	aborts.Add()
 	require.Equal(t, polls.Skipped{First: 0, Last: 9}, continueWith(log, tenFrom(10), aborts))
 
+	log.Send(input, 10, new(polls.Fate), aborts, unmoved) // skips them on purpose
 	log.Add(tenFrom(20))
 	require.Zero(t, continueWith(log, tenFrom(30), aborts))
 }
@@ -57,11 +63,11 @@ func TestAbortOfALaterTransactionSkipsNoPollOfAPreparedOne(t *testing.T) {
 		log := new(polls.Log)
 		prepared, later := new(polls.Fate), new(polls.Fate)
 		log.Add(tenFrom(0))
-		log.Send(input, 10, prepared, nil)
+		log.Send(input, 10, prepared, nil, unmoved)
 		log.Add(tenFrom(10))
-		log.Send(input, 20, later, nil)
+		log.Send(input, 20, later, nil, unmoved)
 		later.Settle(false, true)
-		log.Forget(tenFrom(10))
+		log.Rewind(tenFrom(10))
 		prepared.Settle(false, isPreparedAborted)
 		isReported := continueWith(log, tenFrom(10), nil) == polls.Skipped{First: 0, Last: 9}
 		require.Equal(t, isPreparedAborted, isReported)

@@ -1,12 +1,18 @@
 package calltest_test
 
 import (
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
 const droppedMetric = "ktxn.dropped_records"
+
+// reportsDrop reports whether err is that of a Begin or Close after a dropped record.
+func reportsDrop(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "a record without a promise was dropped")
+}
 
 // isCertainDrop reports whether only the metric and the log can tell the program that r is lost.
 func (m *model) isCertainDrop(r *record) bool { return !r.isWatched() && m.isLeftOut(r) }

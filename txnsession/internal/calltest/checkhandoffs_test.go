@@ -88,7 +88,8 @@ func (h *handOffs) checkWaitIsLogged(p *process, t ticket, took time.Duration) {
 // checkLossIsLogged follows a Complete that has returned nil. A program may look at nothing but that error.
 func (h *handOffs) checkLossIsLogged(p *process, t ticket, verdict txnsession.Verdict) {
 	isSafe := verdict == txnsession.Committed || verdict == txnsession.Nothing || t.batch.isEmpty()
-	if h.seen.note("Complete returned nil without a commit", !isSafe) && !p.hasLogged(nothingToEndMessage) {
+	isReported := verdict == txnsession.Unknown && p.hasLogged(nothingToEndMessage)
+	if h.seen.note("Complete returned nil without a commit", !isSafe) && !isReported {
 		h.Errorf("silent Complete: %s got %v and no error for %v", p.name, verdict, t)
 	}
 }

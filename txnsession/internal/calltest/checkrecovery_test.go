@@ -60,7 +60,11 @@ func (c caller) wasAbortInterrupted() bool {
 }
 
 func (c caller) commitOneRecord() error {
-	if err := c.record(opBegin, c.session.Begin); err != nil {
+	err := c.record(opBegin, c.session.Begin)
+	if c.seen.note("Begin reported a dropped record", reportsDrop(err)) {
+		err = c.record(opBegin, c.session.Begin)
+	}
+	if err != nil {
 		return err
 	}
 	c.work()
