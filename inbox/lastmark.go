@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strings"
 	"time"
@@ -22,8 +23,9 @@ import (
 // transaction checks that it is still there, and the commit metadata passes it on to the partition's next
 // owner. The group's offset would not do: rejected records and forward resets advance it without marks.
 //
-// The last mark may also be missing because it was trimmed, or the group's marks were deleted. But both
-// remove every row that is lower and older too. So only such a row proves a loss.
+// The last mark may also be missing because it was trimmed, which leaves a floor, or because the group's marks were
+// deleted in order to apply its records again. That needs a rewind, which erases the commit metadata, and it leaves no
+// row that is lower and older. So such a row proves a loss, and so does a partition without any row.
 //
 // A counter per partition was rejected, because concurrent calls would queue for its row.
 
@@ -69,12 +71,28 @@ func (t ownTx) isLost(ctx context.Context, m lastMark, hash floorHash) (bool, er
 	// The proof is a row that is lower and older than m, while m itself does not exist.
 	proof, err := t.queryOffset(ctx, 0, sqltext.Of(`SELECT min("offset") FROM `).Join(t.lowest(0, m.offset)).Add(` WHERE `).Join(isOlder).
 		Add(` AND NOT EXISTS (SELECT 1 FROM {}`).Join(t.between(m.offset, m.offset)).Add(` AND hash_v1 = ?)`, m.hash))
-	if err != nil || proof == none {
+	isProven := proof != none
+	if err == nil && !isProven {
+		isProven, err = t.hasNoRows(ctx, m.offset)
+	}
+	if err != nil || !isProven {
 		return false, err
 	}
 	// This fails on a replica or a demoted primary, which may be behind without any loss.
 	_, err = t.exec(ctx, sqltext.Of(`DELETE FROM {}`).Join(t.between(none, none)))
 	return err == nil, err
+}
+
+// hasNoRows reports whether the partition has no row at all. It looks from an offset upward first, since a search from
+// 0 steps over the trimmed rows.
+func (t ownTx) hasNoRows(ctx context.Context, likely int64) (bool, error) {
+	for _, from := range []int64{likely, 0} {
+		first, err := t.queryOffset(ctx, from, sqltext.Of(`SELECT min("offset") FROM `).Join(t.lowest(from, math.MaxInt64)))
+		if err != nil || first != none {
+			return false, err
+		}
+	}
+	return true, nil
 }
 
 // rewindTo returns an offset below which no effect was lost with m, or none if there are no marks to tell.
@@ -161,7 +179,7 @@ func (t ownTx) remedy(ctx context.Context, at position) (string, error) {
 		if floor, err := t.floorFrom(ctx, 0, at.floorHash); err != nil || floor != none {
 			return "", err
 		}
-		return fmt.Sprintf("%v to where the group began (unless its marks up to offset %d were trimmed or deleted)", t.partition, at.last.offset), nil
+		return fmt.Sprintf("%v to where the group began (or reset it to offset %d, if you have deleted its marks and kept their effects)", t.partition, at.offset), nil
 	}
 	isLost, err := t.isLost(ctx, *at.last, at.floorHash)
 	if !isLost {

@@ -103,6 +103,23 @@ func TestNextOwnerNamesEveryPartitionThatIsBehind(t *testing.T) {
 	})
 }
 
+// docs/reference/inbox.md advises the reset.
+func TestEmptyDatabaseIsBehindUntilTheGroupIsReset(t *testing.T) {
+	onLoop(t, dbtest.Kinds(), func(k *loopKit) {
+		k.processNew(5)
+		k.exec("DELETE FROM inbox", "DELETE FROM effects")
+		k.produce(1)
+		err := k.start(k.handler(apply)).outcome(1)
+		require.ErrorIs(k, err, inbox.ErrDatabaseBehind)
+		require.ErrorContains(k, err, "to where the group began (or reset it to offset 5,")
+		require.Empty(k, k.effects())
+
+		k.commitOffset(0, 5)
+		k.process(1, k.handler(apply))
+		require.Len(k, k.effects(), 1)
+	})
+}
+
 func TestLossInAnIdlePartitionEndsRun(t *testing.T) {
 	onLoop(t, sqlite, func(k *loopKit) {
 		k.processNew(5)
@@ -200,8 +217,9 @@ var healthyProcedures = map[string]func(*loopKit) int{
 		k.commitOffset(0, int64(k.ints("SELECT max(inbox.offset) FROM inbox")[0]))
 		return 6
 	},
-	"delete the marks": func(k *loopKit) int {
+	"delete the marks, and reset to the same offset": func(k *loopKit) int {
 		k.exec("DELETE FROM inbox")
+		k.commitOffset(0, 20)
 		return 0
 	},
 	"reprocess": func(k *loopKit) int {
