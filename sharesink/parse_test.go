@@ -238,3 +238,19 @@ func FuzzParseConfig(f *testing.F) {
 		}
 	})
 }
+
+func TestAllowlistPermitsOnlyItsOverrides(t *testing.T) {
+	worker := map[string]string{
+		"consumer.group.protocol":                    "share",
+		"connector.client.config.override.policy":    "Allowlist",
+		"connector.client.config.override.allowlist": "client.id, max.poll.records",
+	}
+	connector := map[string]string{"name": "a", "topics": "t", "consumer.override.max.poll.records": "50"}
+	cfg, err := sharesink.ParseConfig(worker, connector)
+	require.NoError(t, err)
+	require.Equal(t, "50", cfg.Consumer["max.poll.records"])
+
+	worker["connector.client.config.override.allowlist"] = "client.id"
+	_, err = sharesink.ParseConfig(worker, connector)
+	require.ErrorContains(t, err, "policy is Allowlist")
+}
