@@ -32,18 +32,9 @@ func (r *replay) sendStrandedAgain(ctx context.Context) error {
 		return err
 	}
 	stopped := strandedGroups(topics)
-	if len(stopped) > 1 {
-		return replayChoicef("records were replayed for several groups that have stopped: %s; add --from with the one that %q has replaced", replayGroupList(stopped), r.opts.group)
-	}
-	if isInferred := len(stopped) == 1 && r.opts.from == ""; isInferred {
-		others, err := r.otherPredecessors(ctx, &search, stopped[0])
-		if err != nil {
-			return err
-		}
-		if len(others) > 0 {
-			r.noteLeftStranded(topics, stopped[0], others)
-			return nil
-		}
+	if len(stopped) > 0 && r.opts.from == "" { // a stopped group may be another service, such as a nightly job
+		return replayChoicef("records were replayed for groups that have stopped: %s; add --from with the group that %q has replaced, even if that is not among them",
+			replayGroupList(stopped), r.opts.group)
 	}
 	for _, t := range topics {
 		if err := r.checkSuccessor(ctx, t.Name); err != nil {
@@ -58,6 +49,18 @@ func (r *replay) sendStrandedAgain(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// warnOfUnknownFrom keeps a misspelled --from from looking like a group without stranded letters.
+func (r *replay) warnOfUnknownFrom(ctx context.Context) error {
+	if r.opts.from == "" {
+		return nil
+	}
+	groups, err := r.findGroups(ctx)
+	if err == nil && !groups.IsReader(r.opts.from) {
+		r.notef("Warning: --from: group %s is not known to read any topic, so nothing is sent again for it. Check its name. If it was deleted, its offsets are gone too.", r.opts.from)
+	}
+	return err
 }
 
 // checkSuccessor returns nil if records in a topic may be tagged for --group.

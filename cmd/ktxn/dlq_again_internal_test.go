@@ -27,12 +27,17 @@ func (k *loopKit) strand(values ...string) (blue, green string) {
 		k.produce(k.letterFor(blue, value, "offset", strconv.Itoa(offset)))
 	}
 	k.replay(exitOK)
+	k.stranded = blue
 	return blue, green
 }
 
-// reassign returns how many letters a replay with --reassign has sent again, and its notes.
+// reassign returns how many letters a replay with --reassign has sent again, and its notes. Unless flags have
+// a --from, it takes them from the group whose letters were stranded last.
 func (k *loopKit) reassign(group string, flags ...string) (int, string) {
 	k.Helper()
+	if k.stranded != "" {
+		flags = append([]string{"--from", k.stranded}, flags...)
+	}
 	result, notes := k.replay(exitOK, append([]string{"--group", group, "--reassign"}, flags...)...)
 	k.awaitMarkers(k.input)
 	return int(result.Again), notes
@@ -75,7 +80,7 @@ func TestReassignSendsWhatAStoppedGroupHasNotConsumedOnce(t *testing.T) {
 		require.Equal(t, []string{"0:1", "0:2", "0:3"}, k.strandedPlaces())
 		require.Contains(t, k.ktxn(exitOK, "dlq", "list", k.letters, "--stranded").stderr, "--group NAME --reassign --from="+blue+"\nDead letters: 3 stranded.\n")
 
-		result := k.replayAfterDryRun(exitOK, "If "+blue+" ever runs again", "--group", green, "--reassign", "--limit", "1")
+		result := k.replayAfterDryRun(exitOK, "If "+blue+" ever runs again", "--group", green, "--reassign", "--from", blue, "--limit", "1")
 		require.Equal(t, replayResult{Topic: k.letters, Replayed: 1, Again: 1, BySource: map[string]int64{k.input: 1}}, result)
 		k.requireAgain(1, green, "--skip", "0:3")
 		k.requireAgain(1, green)
@@ -94,7 +99,7 @@ func TestReassignKeepsTheRecordAndNamesItsEarlierCopy(t *testing.T) {
 	letter.Key, letter.Headers = []byte("ann"), append(letter.Headers, kgo.RecordHeader{Key: "trace", Value: []byte("1")})
 	k.produce(letter)
 	k.replay(exitOK, "--keep-timestamps")
-	k.requireAgain(1, green)
+	k.requireAgain(1, green, "--from", blue)
 	again := k.committed(k.input)[1]
 	require.Equal(t, "ann", string(again.Key))
 	require.Subset(t, headerTexts(again), []string{"trace=1", "__ktxn.replay.earlier=1:0:" + blue, "__ktxn.errors.timestamp=" + strconv.FormatInt(letter.Timestamp.UnixMilli(), 10)})
@@ -112,13 +117,13 @@ func TestReassignFollowsALetterThroughSeveralGroups(t *testing.T) {
 	blue, green := k.strand("a", "b", "c")
 	red := k.replayReader("red", k.input)
 	k.requireAgain(3, green)
-	k.requireAgain(0, blue) // it still has its copies
+	k.requireAgain(0, blue, "--from", green) // it still has its copies
 	k.commitOffset(blue, 1, "")
-	k.requireAgain(1, red, "--limit", "1") // blue has come back for a
+	k.requireAgain(1, red, "--from", green, "--limit", "1") // blue has come back for a
 	_, err := k.adm.DeleteGroup(k.Ctx(), blue)
 	require.NoError(t, err)
 	k.commitOffset(green, k.committed(k.input)[4].Offset, "")
-	k.requireAgain(1, red)
+	k.requireAgain(1, red, "--from", green)
 	require.Equal(t, []string{"b for " + red, "c for " + red}, k.replayedTags(k.input)[6:])
 }
 
@@ -202,7 +207,7 @@ func TestReassignTakesAShareGroupsProofFromItsClaimLog(t *testing.T) {
 			end := k.begin("member", claim)
 			require.Contains(t, k.requireAgain(0, green), "it has an open claim")
 			end(kgo.TryAbort)
-			k.requireAgain(1, green)
+			k.requireAgain(1, green, "--from", "blue")
 			require.Equal(t, "stranded for "+green, k.replayedTags(k.input)[3])
 		})
 	}
@@ -213,7 +218,7 @@ func TestReassignStopsUnlessTheGroupsAreClear(t *testing.T) {
 	shipping := k.replayReader("shipping", k.input)
 	k.produce(k.letterFor(shipping, "same"))
 	blue, green := k.strand("same")
-	k.replayAfterDryRun(exitFailed, "several groups that have stopped: "+blue+", "+shipping, "--group", green, "--reassign")
+	k.replayAfterDryRun(exitFailed, "groups that have stopped: "+blue+", "+shipping, "--group", green, "--reassign")
 	k.replayAfterDryRun(exitFailed, "is not known to read", "--group", "gren", "--reassign", "--from", blue)
 	k.ktxn(exitUsage, "dlq", "replay", k.letters, "--from", blue)
 	k.ktxn(exitUsage, "dlq", "list", k.letters, "--stranded", "--pending")
@@ -224,10 +229,10 @@ func TestReassignStopsUnlessTheGroupsAreClear(t *testing.T) {
 
 func TestReassignDoesNotTagInATopicThatHasBecomeCompacted(t *testing.T) {
 	k := newEmbeddedLoopKit(t)
-	_, green := k.strand("a")
+	blue, green := k.strand("a")
 	_, err := k.adm.AlterTopicConfigs(k.Ctx(), []kadm.AlterConfig{{Name: "cleanup.policy", Value: new("compact")}}, k.input)
 	require.NoError(t, err)
-	k.replayAfterDryRun(exitFailed, "is now compacted", "--group", green, "--reassign")
+	k.replayAfterDryRun(exitFailed, "is now compacted", "--group", green, "--reassign", "--from", blue)
 }
 
 func TestReassignLeavesTheCopiesOfOtherDeadLetterTopics(t *testing.T) {
@@ -248,7 +253,7 @@ func TestReassignLeavesTheCopiesOfOtherDeadLetterTopics(t *testing.T) {
 	k.replay(exitOK)
 
 	k.letters = own
-	k.requireAgain(1, green)
+	k.requireAgain(1, green, "--from", blue)
 	require.Equal(t, "both for "+green, k.replayedTags(k.input)[3])
 }
 
@@ -277,7 +282,7 @@ func TestReassignFindsCopiesInAnotherTopic(t *testing.T) {
 	letter.Headers = append(letter.Headers, kgo.RecordHeader{Key: "__ktxn.errors.timestamp", Value: []byte("7")})
 	k.produce(letter)
 	k.replayAfterDryRun(exitOK, "--from="+blue+" --to="+retry, "--to", retry, "--keep-timestamps")
-	k.requireAgain(1, green, "--to", retry)
+	k.requireAgain(1, green, "--from", blue, "--to", retry)
 	k.awaitMarkers(retry)
 	require.Equal(t, []string{"a for " + blue, "a for " + green}, k.replayedTags(retry))
 }
@@ -306,8 +311,8 @@ func TestConcurrentReassignsSendEachLetterOnce(t *testing.T) {
 			blue, green := k.replayReader("blue", k.input), k.replayReader("green", k.input)
 			values := k.produceNumberedLetters(replayTxnRecords + 10)
 			k.replay(exitOK, "--group", blue)
-			resume := k.pausedReplayWith(&replayTrap{point: point, n: 1, opts: replayOptions{group: green, reassign: true}})
-			k.reassign(green)
+			resume := k.pausedReplayWith(&replayTrap{point: point, n: 1, opts: replayOptions{group: green, reassign: true, from: blue}})
+			k.reassign(green, "--from", blue)
 			require.ErrorContains(t, resume(), "another replay of this topic has taken over")
 			require.Equal(t, append(values, values...), k.replayedValues())
 		})

@@ -81,6 +81,7 @@ func replayWith(ctx context.Context, topic string, trap *replayTrap, opts ...kgo
 	defer cl.Close()
 	a := &app{stdout: io.Discard, stderr: io.Discard, getenv: func(string) string { return "" }}
 	a.conn.addFlags(new(pflag.FlagSet))
+	trap.opts.yes = true
 	return a.replayDeadLetters(ctx, &cluster{nc: nc, kgo: cl, adm: kadm.NewClient(cl)}, topic, trap.opts)
 }
 

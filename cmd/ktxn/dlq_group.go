@@ -102,27 +102,62 @@ func (r *replay) announce(ctx context.Context, d *replayDestination, group strin
 	case r.groups.MayBeHidden || r.opts.to != "":
 		r.notef("Records for every group go to %s, which no group is known to read.", d.name)
 	}
-	if keepsOriginals := r.opts.to == "" && d.policy != replayPolicyCompact; group == "" && keepsOriginals {
-		r.notef("The records for %s get no tag, so a group that later reads it from the beginning gets both the originals and the copies. --group NAME tags them for one group.", d.name)
-	}
+	doubts := r.noteDoubts(d, group)
 	if d.readers.IsIdle(group) {
-		return r.confirmStoppedGroup(ctx, group)
+		r.noteStoppedGroup(group)
 	}
-	return nil
-}
-
-// confirmStoppedGroup warns of a tag for a group without members, and prompts at a terminal.
-func (r *replay) confirmStoppedGroup(ctx context.Context, group string) error {
-	r.notef("Warning: group %s has no members, so the records wait until it runs again. If a group NAME replaces it, that group gets them only with this command, which also works after the replay:", group)
-	fmt.Fprint(r.a.stderr, pasteLine(r.a.suggestReassign(r.state.letters.Name, "NAME", group, r.opts.to)))
-	if r.opts.dryRun || !r.a.isInteractive {
+	mayHaveBeenReplaced := d.readers.IsIdle(group) && r.a.isInteractive // the records can be sent again, so a script goes ahead
+	if len(doubts) == 0 && !mayHaveBeenReplaced {
 		return nil
 	}
-	err := r.a.confirm(ctx, r.opts.changeFlags, fmt.Sprintf("Replay the records for group %s?", group))
-	if err != nil && ctx.Err() == nil {
-		return replayChoicef("the replay for group %q was not confirmed, so nothing was sent for that group", group)
+	return r.confirmRoute(ctx, d, group, doubts)
+}
+
+// noteDoubts returns the ways in which the records may take effect twice, or overwrite others, unless a flag has settled
+// them. Each completes the sentence "Add --yes if".
+func (r *replay) noteDoubts(d *replayDestination, group string) (doubts []string) {
+	if group != "" && len(d.readers.Except(group)) > 0 {
+		doubts = append(doubts, "the other groups are ktxn loops or sinks, or may process the records again")
 	}
-	return err
+	if d.policy == replayPolicyHidden && !r.opts.allowCompacted {
+		doubts = append(doubts, "the topic is not compacted (otherwise add --allow-compacted)")
+	}
+	keepsOriginals := r.opts.to == "" && d.policy != replayPolicyCompact
+	if group == "" && keepsOriginals {
+		r.notef("The records for %s get no tag, so a group that later reads it from the beginning gets both the originals and the copies. --group NAME tags them for one group.", d.name)
+		if isChosen := r.opts.allGroups || r.opts.allowCompacted; !isChosen {
+			doubts = append(doubts, "the records need no tag (otherwise add --group)")
+		}
+	}
+	return doubts
+}
+
+// noteStoppedGroup warns of a tag for a group without members.
+func (r *replay) noteStoppedGroup(group string) {
+	r.notef("Warning: group %s has no members, so the records wait until it runs again. If a group NAME replaces it, that group gets them only with this command, which also works after the replay:", group)
+	fmt.Fprint(r.a.stderr, pasteLine(r.a.suggestReassign(r.state.letters.Name, "NAME", group, r.opts.to)))
+}
+
+// confirmRoute prompts at a terminal, and needs --yes in a script. A dry run needs neither.
+func (r *replay) confirmRoute(ctx context.Context, d *replayDestination, group string, doubts []string) error {
+	if r.opts.dryRun || r.opts.yes {
+		return nil
+	}
+	whom := "every group"
+	if group != "" {
+		whom = "group " + group
+	}
+	if r.a.isInteractive {
+		err := r.a.confirm(ctx, r.opts.changeFlags, fmt.Sprintf("Replay the records for %s?", whom))
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+	}
+	advice := ""
+	if len(doubts) > 0 {
+		advice = "; add --yes if " + strings.Join(doubts, ", and ")
+	}
+	return replayChoicef("the replay to topic %q for %s was not confirmed, so none of those records was sent%s", d.name, whom, advice)
 }
 
 // replayListLimit is the most names that a message lists.

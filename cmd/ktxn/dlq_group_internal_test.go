@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -201,4 +202,34 @@ func TestReplayEndsAtTheTimeoutWhileItLooksUpGroups(t *testing.T) {
 	require.Eventually(t, func() bool { return slow.Hits() > 0 }, time.Minute, 10*time.Millisecond)
 	expire(errors.New("--timeout has expired"))
 	require.ErrorContains(t, <-done, "looking up the cluster's groups: --timeout has expired")
+}
+
+func TestScriptNeedsYesIfARecordMayTakeEffectTwice(t *testing.T) {
+	for doubt, setUp := range map[string]func(k *loopKit){
+		"the other groups are ktxn loops or sinks": func(k *loopKit) {
+			k.replayReader("shipping", k.input)
+			k.produce(k.letterFor(k.replayReader("billing", k.input), "a"))
+		},
+		"the records need no tag": func(k *loopKit) { k.produce(k.letter("a")) },
+	} {
+		t.Run(doubt, func(t *testing.T) {
+			k := newEmbeddedLoopKit(t)
+			setUp(k)
+			k.ktxn(exitOK, "dlq", "replay", k.letters, "--dry-run")
+			stderr := k.ktxn(exitFailed, "dlq", "replay", k.letters).stderr
+			require.Contains(t, strings.Join(strings.Fields(stderr), " "), "add --yes if "+doubt)
+			require.Empty(t, k.replayedValues())
+			k.replay(exitOK)
+			require.Equal(t, []string{"a"}, k.replayedValues())
+		})
+	}
+}
+
+func TestFlagThatSettlesTheTagNeedsNoYes(t *testing.T) {
+	k := newEmbeddedLoopKit(t)
+	billing := k.replayReader("billing", k.input)
+	k.produce(k.letterFor(billing, "a"), k.letterFor(billing, "b"))
+	k.ktxn(exitOK, "dlq", "replay", k.letters, "--limit", "1", "--group", billing)
+	k.ktxn(exitOK, "dlq", "replay", k.letters, "--all-groups")
+	require.Equal(t, []string{"a", "b"}, k.replayedValues())
 }

@@ -32,6 +32,7 @@ type loopKit struct {
 	cl             *kgo.Client
 	adm            *kadm.Client
 	input, letters string
+	stranded       string // the group whose letters strand has stranded
 }
 
 func newEmbeddedLoopKit(t *testing.T, opts ...txntest.Opt) *loopKit {
@@ -68,10 +69,10 @@ func (k *loopKit) ktxn(code int, args ...string) result {
 	return invocation{seeds: k.Seeds}.expect(k.T, code, args...)
 }
 
-// replay runs dlq replay, and waits for its markers.
+// replay runs dlq replay with --yes, and waits for its markers.
 func (k *loopKit) replay(code int, flags ...string) (replayResult, string) {
 	k.Helper()
-	r := k.ktxn(code, append([]string{"dlq", "replay", k.letters, "-o", "json"}, flags...)...)
+	r := k.ktxn(code, append([]string{"dlq", "replay", k.letters, "-o", "json", "--yes"}, flags...)...)
 	k.awaitMarkers(replayName(k.letters))
 	rows := decodeLines[replayResult](k.T, r.stdout)
 	require.Len(k, rows, 1)

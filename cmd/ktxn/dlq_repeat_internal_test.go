@@ -78,7 +78,7 @@ func TestReassignSkipsAPendingLetterOfARecordThatItSendsAgain(t *testing.T) {
 	k.produce(k.letterOfRecord(blue))
 	k.replay(exitOK)
 	k.produce(k.letterOfRecord(blue))
-	result := k.replayAfterDryRun(exitOK, "the same record as dead letter 0:0", "--group", green, "--reassign")
+	result := k.replayAfterDryRun(exitOK, "the same record as dead letter 0:0", "--group", green, "--reassign", "--from", blue)
 	require.Equal(t, replayResult{Topic: k.letters, Replayed: 1, Again: 1, Skipped: 1, BySource: map[string]int64{k.input: 1}}, result)
 }
 

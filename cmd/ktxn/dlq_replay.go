@@ -25,7 +25,7 @@ type replayOptions struct {
 
 	to             string // to is the destination topic. If it is empty, each record returns to its source.
 	group          string // group is the group to tag the records for, instead of the one that failed to process them.
-	from           string // from, if set, is the only group whose stranded letters are sent again.
+	from           string // from, if set, is the group whose stranded letters are sent again.
 	allGroups      bool
 	reassign       bool
 	allowCompacted bool
@@ -43,7 +43,8 @@ func (a *app) dlqReplayCommand() *cobra.Command {
 
 Each record is tagged with the group that failed to process it. The ktxn loops
 and sinks of other groups pass over it, but any other client gets it again.
---dry-run lists the groups that read the topic.
+So if other groups read the topic, the replay prompts, or needs --yes. It does
+the same if the records get no tag, or the topic may be compacted.
 
 If a new group has replaced that group, add --group NEW --reassign --from OLD.
 That also sends again what earlier replays have tagged for the old group, if its
@@ -81,7 +82,7 @@ group, both named ktxn-replay-TOPIC.`,
 	cmd.Flags().StringVar(&opts.to, "to", "", "send the records to this `topic` instead of their source")
 	cmd.Flags().StringVar(&opts.group, "group", "", "tag the records for this `group`, which must read the destination")
 	cmd.Flags().BoolVar(&opts.reassign, "reassign", false, "give --group the dead letters of other groups too, and those already replayed for a stopped group")
-	cmd.Flags().StringVar(&opts.from, "from", "", "with --reassign, send again only what was replayed for this `group`")
+	cmd.Flags().StringVar(&opts.from, "from", "", "with --reassign, send again what was replayed for this `group`")
 	cmd.Flags().BoolVar(&opts.allGroups, "all-groups", false, "add no tag, so that every group processes the records")
 	cmd.Flags().BoolVar(&opts.allowCompacted, "allow-compacted", false, "replay into a compacted topic, skipping keys that have changed")
 	cmd.Flags().BoolVar(&opts.partitionByKey, "partition-by-key", false, "choose each partition by the key, as Java and franz-go do")

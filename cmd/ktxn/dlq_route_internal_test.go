@@ -167,7 +167,7 @@ func TestReplayToAnotherTopic(t *testing.T) {
 		k.replayAfterDryRun(exitFailed, "is compacted and is not the source", "--to", k.replayTopic("table", 1, "compact"), "--allow-compacted")
 		k.replayAfterDryRun(exitFailed, "has no partition 9", "--to", retry, "--keep-partitions", "--skip-unroutable")
 		k.replayAfterDryRun(exitFailed, "is not known to read", "--to", retry, "--group", billing)
-		require.Contains(t, k.ktxn(exitOK, "dlq", "replay", k.letters, "--to", retry).stdout, "  1 to "+retry+", from deleted\n")
+		require.Contains(t, k.ktxn(exitOK, "dlq", "replay", k.letters, "--to", retry, "--yes").stdout, "  1 to "+retry+", from deleted\n")
 		require.Equal(t, []string{"a", "b", "c for " + fixer}, k.replayedTags(retry))
 		require.Empty(t, k.replayedValues())
 	})
@@ -343,6 +343,6 @@ func TestDLQDoesNotCountOrdinaryRecords(t *testing.T) {
 
 		k.produce(k.letter("a"))
 		require.Equal(t, "Replayed 1 and skipped 0 dead letters.\n  1 to "+k.input+"\nNot counted: 2 records other than dead letters.\n",
-			k.ktxn(exitOK, "dlq", "replay", k.letters, "--skip-unroutable").stdout)
+			k.ktxn(exitOK, "dlq", "replay", k.letters, "--skip-unroutable", "--yes").stdout)
 	})
 }

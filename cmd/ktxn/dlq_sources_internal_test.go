@@ -55,7 +55,7 @@ func (k *loopKit) replayCountingFetches(flags ...string) (origins []int64, fetch
 	k.Helper()
 	k.createTopic("again", nil)
 	before := k.embedded.Requests(int16(kmsg.Fetch))
-	k.ktxn(exitOK, append([]string{"dlq", "replay", k.letters, "--to", "again"}, flags...)...)
+	k.ktxn(exitOK, append([]string{"dlq", "replay", k.letters, "--to", "again", "--yes"}, flags...)...)
 	fetches = k.embedded.Requests(int16(kmsg.Fetch)) - before
 	k.awaitMarkers("again")
 	for _, r := range k.committed("again") {

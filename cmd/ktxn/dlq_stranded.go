@@ -30,9 +30,6 @@ type strandedSearch struct {
 	successor string
 	// skipsUnreadable makes a topic without the READ ACL a warning instead of an error.
 	skipsUnreadable bool
-
-	// predecessors are the groups whose letters earlier replays have given to successor. The method run finds them.
-	predecessors map[string]bool
 }
 
 // strandedTopic holds stranded copies that their groups have provably not consumed, in log order.
@@ -94,7 +91,6 @@ func (s *strandedSearch) findCopies(ctx context.Context) (map[string]*dlq.Copies
 func (s *strandedSearch) addLetters(ctx context.Context, byTopic map[string]*dlq.Copies) error {
 	const maxNotes = 20
 	noted := make(map[string]bool)
-	s.predecessors = make(map[string]bool)
 	return s.state.scanReplayed(ctx, func(l dlq.Letter) {
 		copies := byTopic[cmp.Or(s.to, l.SourceTopic)]
 		owner := s.groups.OwnerOf(l)
@@ -102,9 +98,6 @@ func (s *strandedSearch) addLetters(ctx context.Context, byTopic map[string]*dlq
 			return
 		}
 		copies.AddLetter(l, owner)
-		if s.successor != "" {
-			s.predecessors[copies.TakenFrom(l, owner, s.successor)] = true
-		}
 		isSought := owner != "" && owner != s.successor && (s.from == "" || s.from == owner)
 		mayNote := !noted[owner] && len(noted) < maxNotes
 		if isSought && s.to == "" && mayNote && !copies.HasOffset(owner, l.SourcePartition) {

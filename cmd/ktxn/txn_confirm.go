@@ -24,6 +24,30 @@ func (c *cluster) isUnpreparedTxn(ctx context.Context, p txnsession.PreparedTxn)
 	return isObserved(p)
 }
 
+// countUnpreparedTxns counts the rows of a file that may name the transaction of a writer that is still at work.
+//
+// Before TV2, the text of a prepared transaction that has only offsets looks like an observed one. Such a text counts
+// only while its transaction is open and has records, so a file of them can be committed again.
+func (c *cluster) countUnpreparedTxns(ctx context.Context, rows *txnStore) int {
+	if rows.listed > 0 {
+		return rows.listed
+	}
+	n := 0
+	for _, row := range rows.all {
+		p := row.txn
+		isUnprepared := isObserved(p)
+		if mayBePrepared := p.TransactionVersion == 0 || p.TransactionVersion == 1; isUnprepared && mayBePrepared {
+			t, err := c.describeTxn(ctx, p.TransactionalID)
+			isOpen := t.State == stateOngoing && t.StartMillis == p.StartMillis
+			isUnprepared = err != nil || isOpen && !txnHasOnlyOffsets(t.Partitions)
+		}
+		if isUnprepared {
+			n++
+		}
+	}
+	return n
+}
+
 func txnHasOnlyOffsets(partitions map[string][]int32) bool {
 	return len(partitions) == 1 && len(partitions[coordinator.OffsetsTopic]) > 0
 }

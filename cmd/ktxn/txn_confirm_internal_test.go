@@ -59,7 +59,7 @@ func TestCommitOfAPreparedTextDoesNotPrompt(t *testing.T) {
 func TestCommitOfAnUnpreparedTransactionPublishesPartOfItsWork(t *testing.T) {
 	k := embeddedTxnKit(t)
 	w := k.writer("transfers").open("debit")
-	k.ktxn(exitOK, "", "commit", savedAs(t, "open.txt", txnLines(k.describe(w.id).Prepared)))
+	k.ktxn(exitOK, "", "commit", "--yes", savedAs(t, "open.txt", txnLines(k.describe(w.id).Prepared)))
 	require.Error(t, w.write(0, "credit"))
 	require.Equal(t, []string{"debit"}, testkit.Values(k.Committed()))
 }
@@ -85,8 +85,9 @@ func TestCommitWarnsOfUnpreparedRowsAndEmptyInput(t *testing.T) {
 	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
 		rows := txnLines(k.writer("a").prepare("a"), k.describe(k.writer("b").open("b").id).Prepared)
 		for _, source := range []string{"-", savedAs(t, "rows.txt", rows)} {
-			require.Regexp(t, `(?s)^warning: .* 1 of 2 .*committed: 2`, k.ktxn(exitOK, rows, "commit", source).stderr)
+			require.Regexp(t, `(?s)^warning: .* 1 of 2 .*add --yes`, k.ktxn(exitUsage, rows, "commit", source).stderr)
 		}
+		require.Regexp(t, `(?s)^warning: .* 1 of 2 .*committed: 2`, k.ktxn(exitOK, rows, "commit", "--yes").stderr)
 		for _, content := range []string{"", "# none\n", k.ktxn(exitOK, "", "list", "--prefix="+k.mark+"none").stdout} {
 			require.Contains(t, k.ktxn(exitOK, content, "commit").stderr, "warning: stdin is empty")
 		}

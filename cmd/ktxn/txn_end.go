@@ -32,7 +32,7 @@ func (a *app) commitCommand() *cobra.Command {
 
 A text from describe, list or hanging does not show that the writer has
 finished, so committing it may publish part of the writer's work. As an argument
-it needs a confirmation or --yes. In a file or on stdin, it causes a warning.
+it needs a confirmation or --yes. In a file or on stdin, it needs --yes.
 
 ` + txnRowsHelp,
 		Example: "  ktxn commit --dry-run prepared.txt\n  echo orders-0 4711 3 | ktxn commit",
@@ -62,8 +62,15 @@ func (a *app) commitFile(ctx context.Context, path string, flags changeFlags) er
 	if err != nil {
 		return err
 	}
-	if rows.observed > 0 {
-		a.warnOfUnpreparedTxns(rows.observed, rows.count)
+	c, err := a.connect(ctx)
+	if err != nil {
+		return err
+	}
+	if unprepared := c.countUnpreparedTxns(ctx, rows); unprepared > 0 {
+		a.warnOfUnpreparedTxns(unprepared, rows.count)
+		if !flags.yes && !flags.dryRun {
+			return exitf(exitUsage, "add --yes if those writers have finished; nothing was changed")
+		}
 	}
 	return a.endTxns(ctx, rows, resultCommitted, flags, nil)
 }

@@ -42,6 +42,22 @@ func TestCommitReportsEachRow(t *testing.T) {
 	})
 }
 
+func TestPipedDescriptionIsCommittedOnlyWithYes(t *testing.T) {
+	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
+		p := k.writer("a").prepare("debit")
+		table := fmt.Sprintf("TransactionalId ProducerId ProducerEpoch TransactionState\n%s %d %d Ongoing\n", p.TransactionalID, p.ProducerID, p.ProducerEpoch)
+		listed := k.ktxn(exitOK, "", "list", "--state", "ongoing", "--prefix", p.TransactionalID).stdout
+		described := txnLines(k.describe(p.TransactionalID).Prepared)
+		for _, input := range []string{table, listed, described} {
+			require.Contains(t, k.ktxn(exitUsage, input, "commit").stderr, "add --yes")
+		}
+		k.ktxn(exitOK, described, "commit", "--dry-run")
+		require.Equal(t, stateOngoing, k.describe(p.TransactionalID).State)
+		k.ktxn(exitOK, described, "commit", "--yes")
+		require.Equal(t, []string{"debit"}, testkit.Values(k.Committed()))
+	})
+}
+
 func TestRerunLeavesALaterTransactionOpen(t *testing.T) {
 	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
 		w := k.writer("a")
@@ -52,7 +68,7 @@ func TestRerunLeavesALaterTransactionOpen(t *testing.T) {
 		awaitMillisAfter(t, observed.StartMillis)
 		w.open("later")
 
-		for _, command := range [][]string{{"commit"}, {"abort", "--yes"}} {
+		for _, command := range [][]string{{"commit", "--yes"}, {"abort", "--yes"}} {
 			in := invocation{seeds: k.Seeds, stdin: txnLines(first)}
 			require.Regexp(t, ` committed +the partition has a commit marker`, in.run(t, command...).stdout)
 			require.Equal(t, []endResult{resultUnknown}, k.results(exitUnknown, txnLines(observed), command...))
@@ -88,7 +104,7 @@ func TestLaterTransactionOfAnOlderClientStaysOpen(t *testing.T) {
 		awaitMillisAfter(t, first.StartMillis)
 		require.Equal(t, first.PreparedState(), open().PreparedState(), "the client keeps its epoch")
 
-		require.Equal(t, []endResult{resultUnknown}, k.results(exitUnknown, txnLines(first), "commit"))
+		require.Equal(t, []endResult{resultUnknown}, k.results(exitUnknown, txnLines(first), "commit", "--yes"))
 		require.Equal(t, []endResult{resultUnknown}, k.results(exitUnknown, txnLines(first), "abort", "--yes"))
 		require.NoError(t, old.EndTransaction(k.Ctx(), kgo.TryCommit))
 		require.Len(t, k.Committed(), 2)

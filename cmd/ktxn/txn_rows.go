@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -164,6 +165,13 @@ func scanAnyLines(data []byte, atEOF bool) (advance int, line []byte, _ error) {
 var errRowForm = errors.New("expected a PreparedTxn text, or a transactional ID, producer ID and epoch; quote an ID that contains the separator; " +
 	"the output of list needs its header or -o json")
 
+var (
+	// sqlDecoration matches the rules and the row count in the tables that psql, mysql and sqlite3 print.
+	sqlDecoration = regexp.MustCompile(`^([-+| ]+|\(\d+ rows?\)|\d+ rows? in set.*)$`)
+	// textAndColumn matches a PreparedTxn text that such a client has followed with another column.
+	textAndColumn = regexp.MustCompile(`^` + preparedTextPrefix + `.*(\t|\||  )`)
+)
+
 // isRowPadding includes the byte order mark, which concatenated files have in the middle.
 func isRowPadding(r rune) bool { return unicode.IsSpace(r) || r == '\ufeff' || r == '\u200b' }
 
@@ -180,7 +188,7 @@ func (p *rowParser) add(n int, raw string) error {
 	switch {
 	case !utf8.ValidString(line) || strings.ContainsRune(line, 0):
 		return errors.New("it is not UTF-8 text; save the file as UTF-8")
-	case isBlank, isSeparatorHint:
+	case isBlank, isSeparatorHint, sqlDecoration.MatchString(line):
 		return nil
 	case table != nil:
 		if p.begun && p.hasNoHeaderOrRow() {
@@ -218,9 +226,12 @@ func (p *rowParser) add(n int, raw string) error {
 	}
 	var txn txnsession.PreparedTxn
 	var err error
-	if p.columns != nil && p.columns.count > 1 {
+	switch {
+	case p.columns != nil && p.columns.count > 1:
 		txn, err = p.columns.parse(raw)
-	} else {
+	case p.columns == nil && textAndColumn.MatchString(line):
+		err = errors.New("it seems to have several columns; select only the text, add a header that names its column prepared, or quote it if this is all one ID")
+	default:
 		txn, err = parseTxnRow(line)
 	}
 	if err == nil {
@@ -231,7 +242,7 @@ func (p *rowParser) add(n int, raw string) error {
 
 func (p *rowParser) keep(line int, txn txnsession.PreparedTxn) {
 	p.rows.add(txnRow{line: line, txn: txn})
-	if p.table != nil || isObserved(txn) {
-		p.rows.observed++
+	if p.table != nil || p.columns.isDescription() {
+		p.rows.listed++
 	}
 }

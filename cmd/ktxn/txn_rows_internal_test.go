@@ -36,20 +36,24 @@ func TestRowsAreReadAsPeopleSaveThem(t *testing.T) {
 		{TransactionalID: "bü, c", ProducerID: 8, ProducerEpoch: 3, TransactionVersion: -1},
 	}
 	for name, text := range map[string]string{
-		"spaces":         "prepared  7 0\n  \"bü, c\" 8   3  ",
-		"commas":         "prepared, 7, 0\n\"bü, c\",\"8\",3,,\n,,\n",
-		"semicolons":     "sep=;\r\nprepared;7;0\r\n\r\nbü, c ; 8 ; 3\r\n",
-		"tabs and CR":    "prepared\t7\t0\rbü, c\t8\t3\r",
-		"BOM and header": "\ufeffid,producerID,epoch\nprepared,7,0\n\"bü, c\",8,3\n",
-		"other header":   "Name;Nummer;Epoche\nprepared;7;0\nbü, c;8;3\n",
-		"more columns":   "\tEpoch\tProducer ID\ttransactional_id\tnote\n\t0\t7\tprepared\t\n1\t3\t8\tbü, c\tlate\n",
-		"title":          "Prepared transactions\nas of 2026-01-01\n\nid;pid;epoch\nprepared;7.0;0.0\nbü, c;8;3\n",
-		"comments":       "# 2026-01-01\n#ktxn1:1:1:2:0:::x\nprepared 7 0\n# x,1,1\n\"bü, c\" 8 3\n",
-		"UTF-16":         asUTF16(t, "\"id\",\"pid\",\"epoch\"\r\n\"prepared\",\"7\",\"0\"\r\n\"bü, c\",\"8\",\"3\"\r\n"),
-		"texts":          "prepared\r\nktxn1:7:0:-1:0:::prepared \r\n\ufeffktxn1:8:3:-1:0:::bü, c\r\n",
-		"quoted texts":   "\"ktxn1:7:0:-1:0:::prepared\"\n\"ktxn1:8:3:-1:0:::bü, c\";\n",
-		"column of text": "id,prepared\n1,ktxn1:7:0:-1:0:::prepared\n2,\"ktxn1:8:3:-1:0:::bü, c\"\n",
-		"JSON":           `{"prepared":"ktxn1:7:0:-1:0:::prepared"}` + "\n" + `{"line":1,"prepared":"ktxn1:8:3:-1:0:::bü, c"}`,
+		"spaces":            "prepared  7 0\n  \"bü, c\" 8   3  ",
+		"commas":            "prepared, 7, 0\n\"bü, c\",\"8\",3,,\n,,\n",
+		"semicolons":        "sep=;\r\nprepared;7;0\r\n\r\nbü, c ; 8 ; 3\r\n",
+		"tabs and CR":       "prepared\t7\t0\rbü, c\t8\t3\r",
+		"BOM and header":    "\ufeffid,producerID,epoch\nprepared,7,0\n\"bü, c\",8,3\n",
+		"other header":      "Name;Nummer;Epoche\nprepared;7;0\nbü, c;8;3\n",
+		"more columns":      "\tEpoch\tProducer ID\ttransactional_id\tnote\n\t0\t7\tprepared\t\n1\t3\t8\tbü, c\tlate\n",
+		"title":             "Prepared transactions\nas of 2026-01-01\n\nid;pid;epoch\nprepared;7.0;0.0\nbü, c;8;3\n",
+		"comments":          "# 2026-01-01\n#ktxn1:1:1:2:0:::x\nprepared 7 0\n# x,1,1\n\"bü, c\" 8 3\n",
+		"UTF-16":            asUTF16(t, "\"id\",\"pid\",\"epoch\"\r\n\"prepared\",\"7\",\"0\"\r\n\"bü, c\",\"8\",\"3\"\r\n"),
+		"texts":             "prepared\r\nktxn1:7:0:-1:0:::prepared \r\n\ufeffktxn1:8:3:-1:0:::bü, c\r\n",
+		"quoted texts":      "\"ktxn1:7:0:-1:0:::prepared\"\n\"ktxn1:8:3:-1:0:::bü, c\";\n",
+		"column of text":    "id,prepared\n1,ktxn1:7:0:-1:0:::prepared\n2,\"ktxn1:8:3:-1:0:::bü, c\"\n",
+		"psql":              "  prepared  \n------------\n ktxn1:7:0:-1:0:::prepared\n ktxn1:8:3:-1:0:::bü, c\n(2 rows)\n\n",
+		"psql, two columns": " prepared | at\n----+---\n ktxn1:7:0:-1:0:::prepared | 1\n ktxn1:8:3:-1:0:::bü, c    | 2\n(2 rows)\n",
+		"mysql":             "+---+\n| prepared |\n+---+\n| ktxn1:7:0:-1:0:::prepared |\n| ktxn1:8:3:-1:0:::bü, c    |\n+---+\n2 rows in set (0.00 sec)\n",
+		"Kafka's table":     "TransactionalId\tProducerId\tProducerEpoch\tTransactionState\nprepared\t7\t0\tOngoing \nbü, c\t8\t3\tOngoing\n",
+		"JSON":              `{"prepared":"ktxn1:7:0:-1:0:::prepared"}` + "\n" + `{"line":1,"prepared":"ktxn1:8:3:-1:0:::bü, c"}`,
 	} {
 		got, err := parsedTxnRows(iotest.OneByteReader(strings.NewReader(text)))
 		require.NoError(t, err, name)
@@ -58,23 +62,32 @@ func TestRowsAreReadAsPeopleSaveThem(t *testing.T) {
 	got, err := parsedTxnRows(strings.NewReader(`" #a ""b"" ",1,2`))
 	require.NoError(t, err)
 	require.Equal(t, ` #a "b" `, got[0].TransactionalID)
+	for _, text := range []string{`"ktxn1:7:0:2:0:::a|b"`, "prepared\nktxn1:7:0:2:0:::a|b"} {
+		got, err = parsedTxnRows(strings.NewReader(text))
+		require.NoError(t, err)
+		require.Equal(t, "a|b", got[0].TransactionalID)
+	}
 }
 
 func TestBadRowsAreNamedByLine(t *testing.T) {
 	for text, want := range map[string]string{
-		"a 1 2\r\n\r\nb 1\r\n":         "line 3: expected a PreparedTxn",
-		"a,1,x\nb,1,2":                 `line 1: the epoch is "x"`,
-		"a,1,32768":                    "line 1: the epoch",
-		"a;1,234;5":                    `line 1: the producer ID is "1,234"`,
-		"a,1,234,5":                    "line 1: expected",
-		"a,-2,0":                       "line 1: the producer ID",
-		"a,-1,-1":                      "line 1: the epoch",
-		",1,0":                         "line 1: the transactional ID is empty",
-		"orders\n":                     "line 1: expected",
-		"a 1 2\nid pid epoch":          "line 2: the producer ID",
-		"\"a,1,2":                      "line 1: expected",
-		"#a,1,2":                       "line 1: it may be a comment",
-		"ktxn1:7:0:2:0:::a;":           "line 1: it ends with a separator",
+		"a 1 2\r\n\r\nb 1\r\n":    "line 3: expected a PreparedTxn",
+		"a,1,x\nb,1,2":            `line 1: the epoch is "x"`,
+		"a,1,32768":               "line 1: the epoch",
+		"a;1,234;5":               `line 1: the producer ID is "1,234"`,
+		"a,1,234,5":               "line 1: expected",
+		"a,-2,0":                  "line 1: the producer ID",
+		"a,-1,-1":                 "line 1: the epoch",
+		",1,0":                    "line 1: the transactional ID is empty",
+		"orders\n":                "line 1: expected",
+		"a 1 2\nid pid epoch":     "line 2: the producer ID",
+		"\"a,1,2":                 "line 1: expected",
+		"#a,1,2":                  "line 1: it may be a comment",
+		"ktxn1:7:0:2:0:::a;":      "line 1: it ends with a separator",
+		"ktxn1:7:0:2:0:::a|2026":  "line 1: it seems to have several columns",
+		"ktxn1:7:0:2:0:::a\t2026": "line 1: it seems to have several columns",
+		"ktxn1:7:0:2:0:::a  2026": "line 1: it seems to have several columns",
+		"id pid epoch TransactionState\na 1 2 CompleteCommit": `line 2: the state is "CompleteCommit"`,
 		"ktxn1:7:0:2":                  "line 1: invalid text form",
 		"ktxn1:0:0:0:0:::":             "line 1: the transactional ID is empty",
 		`{"state":"Empty"}`:            "line 1: expected a JSON object",

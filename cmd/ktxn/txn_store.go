@@ -43,8 +43,8 @@ const (
 type txnStore struct {
 	// count is the number of rows, including repeated ones.
 	count int
-	// observed counts the rows of a file that come from a coordinator's description instead of from a writer.
-	observed int
+	// listed counts the rows of a file that come from a table of a coordinator's descriptions instead of from a writer.
+	listed int
 	// pending counts the distinct transactions that have no result yet.
 	pending int
 	// chunks holds the rows in input order, encoded and compressed.

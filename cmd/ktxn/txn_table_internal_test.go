@@ -22,10 +22,10 @@ func TestCommitReadsTheTableOfList(t *testing.T) {
 		require.Contains(t, k.ktxn(exitUsage, all, "commit").stderr, "line 3: the state is Empty")
 		require.Contains(t, k.ktxn(exitUsage, all, "abort", "--yes").stderr, "line 3: the state is Empty")
 		if k.tv0 {
-			require.Contains(t, k.ktxn(exitUsage, open, "commit").stderr, "-o json")
+			require.Contains(t, k.ktxn(exitUsage, open, "commit", "--yes").stderr, "-o json")
 			return
 		}
-		require.Regexp(t, `(?s)^warning: .*committed: 1`, k.ktxn(exitOK, open, "commit").stderr)
+		require.Regexp(t, `(?s)^warning: .*committed: 1`, k.ktxn(exitOK, open, "commit", "--yes").stderr)
 		require.NoError(t, idle.Abort(k.Ctx()))
 		require.Equal(t, []string{"prepared"}, testkit.Values(k.Committed()))
 	})

@@ -34,9 +34,8 @@ const (
 )
 
 // Each seed draws an order of the events in a service's life. The operator uses the real command, and does
-// what the errors and the reference say. So the operator avoids the two mistakes that "Sending stranded letters again"
-// in docs/reference/command-dlq.md names: --reassign while another service has pending letters, and --reassign
-// without --from after a predecessor that has left no letters.
+// what the errors and the reference say. So the operator avoids the mistake that "Sending stranded letters again"
+// in docs/reference/command-dlq.md names: --reassign while another service has pending letters.
 func TestEveryOrderOfReplaysHasEachEffectOnce(t *testing.T) {
 	t.Parallel()
 	ktxn := buildCommand(t)
@@ -186,7 +185,7 @@ func (s *story) command(flags ...string) {
 }
 
 func (s *story) tryCommand(flags ...string) (string, error) {
-	args := append([]string{"--brokers", strings.Join(s.cluster.ListenAddrs(), ","), "dlq", "replay", s.letters}, flags...)
+	args := append([]string{"--brokers", strings.Join(s.cluster.ListenAddrs(), ","), "dlq", "replay", s.letters, "--yes"}, flags...)
 	out, err := exec.CommandContext(s.Context(), s.ktxn, args...).CombinedOutput()
 	s.Logf("dlq replay %s\n%s", strings.Join(flags, " "), out)
 	return string(out), err

@@ -50,7 +50,7 @@ func TestReplayForOneServiceHasEachEffectOnceInBoth(t *testing.T) {
 			_, err := readback.GroupOffset(t.Context(), billing.raw, billing.group, orders) // waits for a consumer group's marker
 			require.NoError(t, err)
 
-			out, err := exec.CommandContext(t.Context(), ktxn, "--brokers", strings.Join(c.Seeds(), ","), "dlq", "replay", billing.letters).CombinedOutput()
+			out, err := exec.CommandContext(t.Context(), ktxn, "--brokers", strings.Join(c.Seeds(), ","), "dlq", "replay", billing.letters, "--yes").CombinedOutput()
 			require.NoError(t, err, "%s", out)
 			billing.produce(2)
 			billing.start(billing.handler(apply)).awaitRecords(3 + 2)

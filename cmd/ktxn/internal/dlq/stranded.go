@@ -148,20 +148,6 @@ func (cs *Copies) HasOffset(group string, partition int32) bool {
 	return ok || cs.readers.isReading(group)
 }
 
-// TakenFrom returns the group from which an earlier replay has reassigned a letter to successor, or "".
-func (cs *Copies) TakenFrom(l Letter, owner, successor string) string {
-	record := cs.keyOf(fingerprintOf(l.SourceKey(), l.Value, l.SourceMillis()))
-	switch c := cs.addressed[addressedRecord{record, successor}]; {
-	case c == nil:
-		return ""
-	case len(c.history) > 1:
-		return c.history[len(c.history)-2].group
-	case cs.addressed[addressedRecord{record, owner}] != nil: // both groups have rejected the record
-		return ""
-	}
-	return owner
-}
-
 // candidates are the dead letters with one fingerprint, oldest first.
 type candidates struct {
 	all     []*candidate
