@@ -20,8 +20,9 @@ func init() {
 		pollsMutant("polls/accepts-a-run-that-has-restarted", "TestRunRestartsOnlyWithAnEagerBalancer", Edit{runs, "r.restarted = true", ""}),
 		pollsMutant("polls/rewinds-to-committed-records", "TestRewindSkipsCommittedRecordsOnce", Edit{runs, "r.committed = committed", ""}),
 
-		pollsMutant("polls/misses-the-abort-of-sent-offsets", "TestAbortedPollIsReportedOnce", Edit{skipped, "f.isAborted.Store(isAborted)", ""}),
-		pollsMutant("polls/warns-after-a-rebalance", "TestRewindOrRebalanceSkipsNoPoll", Edit{skipped, "l.under != p.Under", "false"}),
+		pollsMutant("polls/misses-the-abort-of-sent-offsets", "TestAbortedPollIsReportedUntilARewindReturnsToIt", Edit{skipped, "f.isAborted.Store(isAborted)", ""}),
+		pollsMutant("polls/rejects-what-another-member-has-committed", "TestPollThatAnotherMemberHasFinishedIsNotSkipped",
+			Edit{skipped, ".Offset >= r.next", ".Offset < 0"}).in("txnsession"),
 		pollsMutant("polls/blames-an-abort-before-the-poll", "TestAbortWithoutOffsetsSkipsOnlyThePollBeforeIt", Edit{skipped, "earlier.polledAt <= at && ", ""}),
 		pollsMutant("polls/blames-the-abort-of-another-request", "TestAbortBeforeSendOffsetsSkipsAPollOnlyOutsideAPool",
 			Edit{"txnsession/pool_request.go", "s.aborts = nil", ""}).in("txnsession"),

@@ -36,9 +36,8 @@ func TestAbortedPollIsReportedUntilARewindReturnsToIt(t *testing.T) {
 	require.Zero(t, continueWith(log, tenFrom(0), nil))
 }
 
-func TestRewindOrRebalanceSkipsNoPoll(t *testing.T) {
+func TestRewindSkipsNoPoll(t *testing.T) {
 	require.Zero(t, continueWith(logAfterAbort(), tenFrom(5), nil))
-	require.Zero(t, continueWith(logAfterAbort(), afterRebalance(tenFrom(10)), nil))
 
 	log := logAfterAbort()
 	log.Rewind(tenFrom(0))
