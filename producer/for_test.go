@@ -13,6 +13,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 func TestForReturnsOneProducer(t *testing.T) {
@@ -126,6 +127,47 @@ func TestForWithoutOptionsIsALookupOnlyWithinOneRequest(t *testing.T) {
 		}))
 		require.ErrorContains(t, pool.Do(t.Context(), lookUp), "RecordPartitioner")
 	})
+}
+
+// partitionsOfRequests makes a request with each partitioner on a pool of one session, and returns the partitions of
+// their records. Every other request produces without waiting.
+func partitionsOfRequests(t *testing.T, key []byte, partitioners ...kgo.Partitioner) (partitions []int32) {
+	t.Helper()
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		pool, err := txnsession.NewPool(e.Client, "shop", 1)
+		require.NoError(t, err)
+		defer pool.Close(t.Context())
+		require.NoError(t, pool.Initialize(t.Context()))
+		for i, partitioner := range partitioners {
+			r := &kgo.Record{Topic: "wide", Key: key}
+			require.NoError(t, pool.Do(t.Context(), func(ctx context.Context, s *txnsession.Session) error {
+				p, err := producer.For(s, kgo.RecordPartitioner(partitioner))
+				require.NoError(t, err)
+				lookedUp, err := producer.For(s)
+				require.NoError(t, err)
+				require.Same(t, p, lookedUp)
+				if i%2 == 0 {
+					return p.ProduceSync(ctx, r).FirstErr()
+				}
+				p.Produce(ctx, r, nil)
+				return nil
+			}))
+			partitions = append(partitions, r.Partition)
+		}
+	}, txntest.SeedTopics(4, "wide"))
+	return partitions
+}
+
+func TestEachCallOfForPlacesKeysWithItsOwnHasher(t *testing.T) {
+	to := func(partition int) kgo.Partitioner {
+		return kgo.StickyKeyPartitioner(func([]byte, int) int { return partition })
+	}
+	require.Equal(t, []int32{3, 1, 2, 3}, partitionsOfRequests(t, []byte("alice"), to(3), to(1), to(2), to(3)))
+}
+
+func TestRoundRobinContinuesAcrossCallsOfFor(t *testing.T) {
+	next := kgo.RoundRobinPartitioner
+	require.Equal(t, []int32{0, 1, 2, 3}, partitionsOfRequests(t, nil, next(), next(), next(), next()))
 }
 
 func TestForDoesNotReadTheSameOptionsAgain(t *testing.T) {

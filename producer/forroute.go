@@ -14,33 +14,56 @@ import (
 // routeOptions are the options that decide where a record goes.
 var routeOptions = []string{"kgo.DefaultProduceTopic", "kgo.DefaultProduceTopicAlways", "kgo.RecordPartitioner"}
 
-// checkRoute returns an error if opts would send a record elsewhere than the producer does. Reading options takes a
-// kgo client, so it skips the options that it has accepted last, and those whose names show that they do not matter.
-func (a *attached) checkRoute(opts []kgo.ProducerOpt) error {
-	isLookup := len(opts) == 0 && a.isCallersOwn()
-	if isLookup || a.hasAccepted(opts) {
-		return nil
+// acceptedOptions are the options of a call of For that fit the producer.
+type acceptedOptions struct {
+	opts         []kgo.ProducerOpt
+	partitioners *writer.Partitioners // nil if the producer's own are right
+}
+
+// route returns the partitioners for a call with opts, or nil if the producer's own are right. Two partitioners of one
+// type may wrap different functions, which cannot be compared, so each call gets its own. It fails if opts would send
+// a record elsewhere for another reason.
+//
+// Reading options takes a kgo client, so route skips the options that it has accepted last, and those whose names show
+// that they do not matter.
+func (a *attached) route(opts []kgo.ProducerOpt) (*writer.Partitioners, error) {
+	if len(opts) == 0 {
+		return a.lookUp()
+	}
+	if last := a.accepted.Load(); last != nil && slices.EqualFunc(last.opts, opts, isSameOpt) {
+		return last.partitioners, nil
 	}
 	if !kgocompat.MayContain(opts, routeOptions...) {
-		return a.compareRoute(writer.SourceOptions{})
+		return nil, a.compareRoute(writer.SourceOptions{})
 	}
 	set, err := readOptionsOfNew(opts)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := a.compareRoute(set.source); err != nil {
-		return err
+		return nil, err
 	}
-	a.accept(opts)
-	return nil
+	var own *writer.Partitioners
+	if !kgocompat.SameType(set.source.Partitioner, unsetPartitioner) {
+		own = writer.NewPartitioners(set.source.Partitioner)
+	}
+	a.accept(opts, own)
+	return own, nil
 }
 
-// isCallersOwn reports whether an earlier call of For was the caller's own, and not an unrelated request's.
-func (a *attached) isCallersOwn() bool {
+// lookUp is route for a call without options. That continues the caller's own earlier call of For, but must not inherit
+// the route of an unrelated request.
+func (a *attached) lookUp() (*writer.Partitioners, error) {
 	session := door.Of(a.producer.session)
 	last := a.handle.Load()
 	isSameDo := last != nil && last.src.Request == session.Request()
-	return isSameDo || !session.IsPooled()
+	switch {
+	case isSameDo:
+		return last.src.Partitioners, nil
+	case !session.IsPooled():
+		return nil, nil //nolint:nilnil // the producer's own are right
+	}
+	return nil, a.compareRoute(writer.SourceOptions{})
 }
 
 func (a *attached) compareRoute(wanted writer.SourceOptions) error {
@@ -55,14 +78,10 @@ func (a *attached) compareRoute(wanted writer.SourceOptions) error {
 	return nil
 }
 
-func (a *attached) accept(opts []kgo.ProducerOpt) {
+func (a *attached) accept(opts []kgo.ProducerOpt, own *writer.Partitioners) {
 	if len(opts) > 0 {
-		a.accepted.Store(new(slices.Clone(opts)))
+		a.accepted.Store(&acceptedOptions{slices.Clone(opts), own})
 	}
 }
 
-func (a *attached) hasAccepted(opts []kgo.ProducerOpt) bool {
-	accepted := a.accepted.Load()
-	isSame := func(a, b kgo.ProducerOpt) bool { return kgocompat.SameProducerOpt(a, b) }
-	return accepted != nil && slices.EqualFunc(*accepted, opts, isSame)
-}
+func isSameOpt(a, b kgo.ProducerOpt) bool { return kgocompat.SameProducerOpt(a, b) }

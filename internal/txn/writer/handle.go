@@ -19,6 +19,10 @@ type Handle struct {
 	*Source
 
 	Request Request // nil outside Pool.Do
+
+	// Partitioners, if set, place the records that require a consistent partition, such as by their key. The source's
+	// partitioner spreads the others, since a round robin that is built for each request would never leave its start.
+	Partitioners *Partitioners
 }
 
 // Produce is [Source.Produce], but rejects the request's late records.
@@ -26,12 +30,7 @@ func (h Handle) Produce(ctx context.Context, r *kgo.Record, promise func(*kgo.Re
 	if ctx == nil {
 		ctx = context.Background()
 	}
-	h.produce(&produceCall{ctx: ctx, request: h.Request, promise: promise, blocks: block}, r)
-}
-
-// ProduceSync is [Source.ProduceSync], but rejects the request's late records.
-func (h Handle) ProduceSync(ctx context.Context, rs ...*kgo.Record) kgo.ProduceResults {
-	return h.produceSync(ctx, h.Request, rs)
+	h.produce(&produceCall{ctx: ctx, request: h.Request, partitioners: h.Partitioners, promise: promise, blocks: block}, r)
 }
 
 var errRequestEnded error = &rewordedError{"the producer and the context are from a Pool.Do that has failed", txnsession.ErrState}

@@ -13,25 +13,50 @@ type topicPartitioner struct {
 	backup     backupIter
 }
 
-// partitioner returns the source's partitioner for a topic.
-func (s *Source) partitioner(t *topic) *topicPartitioner {
-	if s.last != nil && s.last.topic == t {
-		return s.last
+// topicPartitioners holds what one kgo.Partitioner has created for each topic. Writer.mu guards it.
+type topicPartitioners struct {
+	byTopic map[*topic]*topicPartitioner // nil until there is a second topic
+	last    *topicPartitioner            // the partitioner of the last record's topic
+}
+
+// forTopic returns the partitioner that p has created for t. p is the same in every call.
+func (ps *topicPartitioners) forTopic(p kgo.Partitioner, t *topic) *topicPartitioner {
+	if ps.last != nil && ps.last.topic == t {
+		return ps.last
 	}
-	if s.last != nil && s.partitioners == nil {
-		s.partitioners = map[*topic]*topicPartitioner{s.last.topic: s.last}
+	if ps.last != nil && ps.byTopic == nil {
+		ps.byTopic = map[*topic]*topicPartitioner{ps.last.topic: ps.last}
 	}
-	tp := s.partitioners[t]
+	tp := ps.byTopic[t]
 	if tp == nil {
-		tp = &topicPartitioner{topic: t, p: s.o.Partitioner.ForTopic(t.name)}
+		tp = &topicPartitioner{topic: t, p: p.ForTopic(t.name)}
 		tp.byBackup, _ = tp.p.(kgo.TopicBackupPartitioner)
 		tp.onNewBatch, _ = tp.p.(kgo.TopicPartitionerOnNewBatch)
-		if s.partitioners != nil {
-			s.partitioners[t] = tp
+		if ps.byTopic != nil {
+			ps.byTopic[t] = tp
 		}
 	}
-	s.last = tp
+	ps.last = tp
 	return tp
+}
+
+// Partitioners is a partitioner beside that of a source, with its state for each topic of one writer.
+type Partitioners struct {
+	of      kgo.Partitioner
+	created topicPartitioners
+}
+
+// NewPartitioners returns the Partitioners of p.
+func NewPartitioners(p kgo.Partitioner) *Partitioners { return &Partitioners{of: p} }
+
+// partitioner returns the partitioner that places rec in t: see [Handle.Partitioners].
+func (rec *plainRecord) partitioner(t *topic) *topicPartitioner {
+	if own := rec.partitioners; own != nil {
+		if tp := own.created.forTopic(own.of, t); tp.p.RequiresConsistency(rec.content) {
+			return tp
+		}
+	}
+	return rec.src.partitioners.forTopic(rec.src.o.Partitioner, t)
 }
 
 // choose returns the partition for a record. Partitions without a leader are left out,
