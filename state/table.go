@@ -149,6 +149,9 @@ func (t *Table[V]) Get(tx *txnloop.Tx, r *kgo.Record) (V, bool, error) {
 // fails or the transaction is aborted, the repeated call sees the old value again. If the handler rejects r, the
 // value is committed with the dead letter.
 //
+// Set fails for a record that an inbox has passed to its function, because a repeated call skips that function. That
+// mistake also ends Run.
+//
 // A commit writes only each key's last value. If that is too large for the changelog, r fails as for any such output.
 func (t *Table[V]) Set(tx *txnloop.Tx, r *kgo.Record, value V) error {
 	data, err := t.encode(value)

@@ -80,8 +80,14 @@ func (c linkedCall) AsRead(r *kgo.Record) *kgo.Record {
 	return r
 }
 
-func (linkedCall) ForHandler(ctx context.Context, r *kgo.Record) (context.Context, *kgo.Record) {
-	return contextOf(ctx, r), &copyRecords([]*kgo.Record{r})[0]
+func (c linkedCall) ForHandler(ctx context.Context, r *kgo.Record) (context.Context, *kgo.Record) {
+	own := &copyRecords([]*kgo.Record{r})[0]
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.writes != nil {
+		c.inboxCopies = append(c.inboxCopies, own)
+	}
+	return contextOf(ctx, r), own
 }
 
 func (c linkedCall) Leave(n int) bool {

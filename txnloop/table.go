@@ -132,11 +132,20 @@ func (t *inside) SetValue(table string, r *kgo.Record, value []byte) error {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	read, err := tx.ownRecord(table, r)
-	if err == nil {
-		tx.writes.Set(read.Partition, read.Key, value, time.Now(), tx.kept.records)
+	if err != nil {
+		return err
 	}
-	return err
+	if slices.Contains(tx.inboxCopies, r) {
+		return tx.misused(errWriteInInbox)
+	}
+	tx.writes.Set(read.Partition, read.Key, value, time.Now(), tx.kept.records)
+	return nil
 }
+
+// errWriteInInbox prevents this loss: the SQL transaction commits, and the Kafka transaction is aborted, which drops the
+// value. In the repeated call, the inbox finds the record's mark and skips the function that would set the value.
+var errWriteInInbox = errors.New("the inbox's function cannot change a table, because a repeated call skips it: " +
+	"change the table in a handler that then calls the inbox's")
 
 // ownRecord returns one of the call's records as it was read. With any other key, concurrent calls could lose each other's
 // updates. t.mu is held.

@@ -60,6 +60,7 @@ type Tx struct {
 	index        map[*kgo.Record]int // the index of each record in copies; indexOf creates it when it is needed
 	rejected     map[int]error       // the causes that were given to Reject, by the index of the record
 	skipped      []int               // the indexes of the records that needed no work, according to a linked handler
+	inboxCopies  []*kgo.Record       // the records that an inbox's function has got; empty without a table
 	misuse       error               // the handler's first mistake that no retry fixes; it ends Run
 	timeLimit    time.Duration       // after how long the handler may leave records; 0 if it may not, or after takeTimeLimit
 	leftRecords  int                 // how many records at the end of the input are left for another call

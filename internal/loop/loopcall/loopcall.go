@@ -44,7 +44,8 @@ type Call interface {
 	// AsRead returns r as it was fetched, or r itself if it is not one of the call's records. The result
 	// must not be modified.
 	AsRead(r *kgo.Record) *kgo.Record
-	// ForHandler returns ctx with the trace of r, and a copy that shares no memory with r.
+	// ForHandler returns ctx with the trace of r, and a copy that shares no memory with r. A table rejects a
+	// write for that copy.
 	ForHandler(ctx context.Context, r *kgo.Record) (context.Context, *kgo.Record)
 	// Leave leaves the last n records for the next call. It does nothing and returns false if the
 	// handler is wrapped in another, which may have produced output for them.

@@ -20,6 +20,7 @@ import (
 	"github.com/ktxn/ktxn/outbox"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
+	"github.com/ktxn/ktxn/txnloop/txnlooptest"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -93,4 +94,22 @@ func TestTableAndDatabaseAgreeAfterAnAbort(t *testing.T) {
 	var balances int
 	require.NoError(t, db.QueryRow("SELECT sum(cents) FROM balances").Scan(&balances))
 	require.Equal(t, 350, balances)
+}
+
+func TestInboxsFunctionCanReadATableButNotChangeIt(t *testing.T) {
+	db := dbtest.New(t, dbtest.SQLite).Open(t)
+	box := inbox.New(outbox.SQLite, "billing")
+	require.NoError(t, box.Migrate(t.Context(), db))
+	totals := state.NewTable("order-totals", state.JSON[int]())
+	handle := func(ctx context.Context, tx *txnloop.Tx, orders []*kgo.Record) error {
+		set := func(_ context.Context, _ *sql.Tx, order *kgo.Record) error {
+			total, _, err := totals.Get(tx, order)
+			assert.NoError(t, err)
+			_ = totals.Set(tx, order, total+1) // the call fails even if the function ignores the error
+			return nil
+		}
+		return inbox.Handler(box, inbox.SQL(db), set)(ctx, tx, orders)
+	}
+	_, err := txnlooptest.NewTable(state.JSON[int]()).Call(t.Context(), handle, kgo.KeyStringRecord("c1", "250"))
+	require.ErrorContains(t, err, "the inbox's function cannot change a table")
 }
