@@ -72,3 +72,17 @@ func TestAbortOfALaterTransactionSkipsNoPollOfAPreparedOne(t *testing.T) {
 		require.Equal(t, isPreparedAborted, isReported)
 	}
 }
+
+func TestAbortSkipsOnlyWhatNoEarlierTransactionHasCommitted(t *testing.T) {
+	for committed, want := range map[int64]polls.Skipped{10: {}, 7: {First: 7, Last: 9}} {
+		log := new(polls.Log)
+		first, second := new(polls.Fate), new(polls.Fate)
+		log.Add(tenFrom(0))
+		log.Send(input, committed, first, nil, unmoved)
+		first.Settle(true, false)
+		log.Send(input, 10, second, nil, unmoved)
+		second.Settle(false, true)
+		require.Equal(t, want, continueWith(log, tenFrom(10), nil))
+		require.Equal(t, committed, log.Rewind(tenFrom(10))[input.Topic][0].Offset)
+	}
+}
