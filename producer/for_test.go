@@ -126,6 +126,14 @@ func TestForWithoutOptionsIsALookupOnlyWithinOneRequest(t *testing.T) {
 			return lookUp(ctx, s)
 		}))
 		require.ErrorContains(t, pool.Do(t.Context(), lookUp), "RecordPartitioner")
+
+		s, err := pool.Acquire(t.Context())
+		require.NoError(t, err)
+		defer pool.Release(s)
+		require.ErrorContains(t, lookUp(t.Context(), s), "RecordPartitioner")
+		_, err = producer.For(s, kgo.RecordPartitioner(kgo.ManualPartitioner()))
+		require.NoError(t, err)
+		require.NoError(t, lookUp(t.Context(), s))
 	})
 }
 
@@ -163,6 +171,21 @@ func TestEachCallOfForPlacesKeysWithItsOwnHasher(t *testing.T) {
 		return kgo.StickyKeyPartitioner(func([]byte, int) int { return partition })
 	}
 	require.Equal(t, []int32{3, 1, 2, 3}, partitionsOfRequests(t, []byte("alice"), to(3), to(1), to(2), to(3)))
+}
+
+func TestLaterCallOfForOnAPlainSessionUsesItsOwnHasher(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		s := e.Initialized("shop")
+		require.NoError(t, s.Begin(t.Context()))
+		for partition := range 3 {
+			p, err := producer.For(s, kgo.RecordPartitioner(kgo.StickyKeyPartitioner(func([]byte, int) int { return partition })))
+			require.NoError(t, err)
+			r, err := p.ProduceSync(t.Context(), &kgo.Record{Topic: "wide", Key: []byte("alice")}).First()
+			require.NoError(t, err)
+			require.EqualValues(t, partition, r.Partition)
+		}
+		require.NoError(t, s.Commit(t.Context()))
+	}, txntest.SeedTopics(4, "wide"))
 }
 
 func TestRoundRobinContinuesAcrossCallsOfFor(t *testing.T) {

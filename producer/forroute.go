@@ -54,16 +54,11 @@ func (a *attached) route(opts []kgo.ProducerOpt) (*writer.Partitioners, error) {
 // lookUp is route for a call without options. That continues the caller's own earlier call of For, but must not inherit
 // the route of an unrelated request.
 func (a *attached) lookUp() (*writer.Partitioners, error) {
-	session := door.Of(a.producer.session)
-	last := a.handle.Load()
-	isSameDo := last != nil && last.src.Request == session.Request()
-	switch {
-	case isSameDo:
-		return last.src.Partitioners, nil
-	case !session.IsPooled():
-		return nil, nil //nolint:nilnil // the producer's own are right
+	isOtherBorrower := a.loan.Load() != door.Of(a.producer.session).Loan()
+	if isOtherBorrower {
+		return nil, a.compareRoute(writer.SourceOptions{})
 	}
-	return nil, a.compareRoute(writer.SourceOptions{})
+	return cmp.Or(a.handle.Load(), a.producer).src.Partitioners, nil
 }
 
 func (a *attached) compareRoute(wanted writer.SourceOptions) error {

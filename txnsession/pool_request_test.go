@@ -207,6 +207,31 @@ func TestContextOfEndedDoMayBorrowAgain(t *testing.T) {
 	})
 }
 
+// Such a record may be a leaked goroutine's, or that of a retry which has kept the producer.
+func TestLateRecordFailsAnAcquireThatContinuesItsRequest(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		canceled, kept := k.leftBehind(p, func(func()) error { return errDeclined })
+		late := context.WithoutCancel(canceled)
+		s, err := p.Acquire(late)
+		require.NoError(t, err)
+		require.NoError(t, s.Begin(late))
+		kept.Produce(late, k.newRecord("retried"), nil)
+		err = s.Commit(late)
+		require.True(t, txnsession.IsAbortable(err), "%v", err)
+		require.ErrorContains(t, err, "a Pool.Do that has failed")
+		require.NoError(t, s.Abort(late))
+		p.Release(s)
+
+		s = k.acquire(p)
+		require.NoError(t, s.Begin(k.Ctx()))
+		kept.Produce(late, k.newRecord("leaked"), nil)
+		k.produceTo(k.Ctx(), s, "unrelated")
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.Equal(t, []string{"unrelated"}, k.committed())
+	})
+}
+
 func TestNestedDoKeepsTheOuterRequest(t *testing.T) {
 	onTV2(t, func(t *testing.T, k *kit) {
 		p := k.pool(2)

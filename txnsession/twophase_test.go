@@ -223,6 +223,23 @@ func TestKeepPreparedCommitsOnlyTheStoredTransaction(t *testing.T) {
 	}, txntest.KIP939())
 }
 
+func TestCompleteFailsForATransactionThatIsOpenInALaterSession(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		earlier := e.Initialized("saved")
+		stored := crashAfterPrepare(e, "saved")
+		verdict, err := earlier.Complete(t.Context(), stored)
+		require.ErrorIs(t, err, txnsession.ErrState)
+		require.False(t, txnsession.IsNotCommitted(err))
+		require.Equal(t, txnsession.Open, verdict)
+
+		require.NoError(t, resume(t.Context(), e.Client, stored))
+		e.RequireCommitted("orders", "saved")
+		verdict, err = earlier.Complete(t.Context(), stored)
+		require.NoError(t, err)
+		require.Equal(t, txnsession.Committed, verdict)
+	})
+}
+
 func TestKeepPreparedReportsALostTransaction(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		twoPhase := txnsession.TwoPhaseCommit()

@@ -12,6 +12,8 @@ import (
 type Request interface {
 	// IsLate reports whether the request has failed, and ctx comes from it. It is called under Writer.mu.
 	IsLate(ctx context.Context) bool
+	// IsContinuedByAcquire reports whether a late record may be the open transaction's own, so that it must fail that.
+	IsContinuedByAcquire() bool
 }
 
 // Handle is a source as one request uses it.
@@ -39,13 +41,16 @@ var errRequestEnded error = &rewordedError{"the producer and the context are fro
 func (c *produceCall) isLate() bool { return c.request != nil && c.request.IsLate(c.ctx) }
 
 // joinUnlessLate is join, but rejects a late record of a failed request, because the open transaction is then another
-// request's. The transaction is nil after an error.
+// request's. The transaction is nil after an error, unless that error must fail it.
 //
 // The check follows the join. In the other order, the session could be lent again between the two.
 func (w *Writer) joinUnlessLate(call *produceCall) (*transaction, error) {
 	tx, err := w.join(call.ctx)
 	if !call.isLate() {
 		return tx, err
+	}
+	if call.request.IsContinuedByAcquire() {
+		return tx, errRequestEnded
 	}
 	if tx != nil {
 		tx.unfinished--
