@@ -53,6 +53,7 @@ func TestRowsAreReadAsPeopleSaveThem(t *testing.T) {
 		"psql, two columns": " prepared | at\n----+---\n ktxn1:7:0:-1:0:::prepared | 1\n ktxn1:8:3:-1:0:::bü, c    | 2\n(2 rows)\n",
 		"mysql":             "+---+\n| prepared |\n+---+\n| ktxn1:7:0:-1:0:::prepared |\n| ktxn1:8:3:-1:0:::bü, c    |\n+---+\n2 rows in set (0.00 sec)\n",
 		"Kafka's table":     "TransactionalId\tProducerId\tProducerEpoch\tTransactionState\nprepared\t7\t0\tOngoing \nbü, c\t8\t3\tOngoing\n",
+		"own states":        "id,pid,epoch,transaction_state\nprepared,7,0,PREPARED\n\"bü, c\",8,3,PREPARED\n",
 		"JSON":              `{"prepared":"ktxn1:7:0:-1:0:::prepared"}` + "\n" + `{"line":1,"prepared":"ktxn1:8:3:-1:0:::bü, c"}`,
 	} {
 		got, err := parsedTxnRows(iotest.OneByteReader(strings.NewReader(text)))
