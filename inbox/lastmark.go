@@ -138,7 +138,7 @@ func (a audit) check(ctx context.Context, positions map[partition]position) erro
 }
 
 // report returns ErrDatabaseBehind, with the offsets to rewind to. Besides the known positions, it covers the partitions
-// that are idle or belong to other members, so that one rewind is enough.
+// that are idle or belong to other members, so that one rewind is enough. It returns nil if none needs one.
 func (a audit) report(ctx context.Context, known map[partition]position) error {
 	group := loopOffsets(ctx, a.loop)
 	all := maps.Clone(known)
@@ -164,6 +164,9 @@ func (a audit) report(ctx context.Context, known map[partition]position) error {
 	}
 	if a.loop.IsShareGroup || group.err != nil {
 		remedies = append(remedies, "any other partition to its lowest mark that has no twin (the inbox reference has the query)")
+	}
+	if len(remedies) == 0 { // a loop has applied the lost records again since the check
+		return nil
 	}
 	return errors.Join(fmt.Errorf("%w: it has lost committed effects, as after a restore or a failover to a lagging replica. "+
 		"Stop the loops of group %q, and rewind %s", ErrDatabaseBehind, a.box.group, strings.Join(remedies, ", ")), group.err)

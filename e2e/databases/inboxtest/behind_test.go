@@ -4,6 +4,7 @@ import (
 	"context"
 	"database/sql"
 	"fmt"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -117,6 +118,27 @@ func TestEmptyDatabaseIsBehindUntilTheGroupIsReset(t *testing.T) {
 		k.commitOffset(0, 5)
 		k.process(1, k.handler(apply))
 		require.Len(k, k.effects(), 1)
+	})
+}
+
+// The check's first transaction finds the loss, and its second one looks for the offset to rewind to.
+func TestLossThatIsMendedDuringTheCheckDoesNotEndRun(t *testing.T) {
+	onLoop(t, sqlite, func(k *loopKit) {
+		k.processNew(5)
+		k.exec("CREATE TABLE saved AS SELECT * FROM inbox", "DELETE FROM inbox")
+		var begins atomic.Int32
+		mended := make(chan error, 1)
+		loop := k.start(inbox.Handler(k.box, func(ctx context.Context) (*sql.Tx, outbox.Tx, error) {
+			if begins.Add(1) == 2 {
+				_, err := k.plain.ExecContext(ctx, "INSERT INTO inbox SELECT * FROM saved")
+				mended <- err
+			}
+			return inbox.SQL(k.db)(ctx)
+		}, apply))
+		require.NoError(k, <-mended)
+		k.produce(1)
+		require.NoError(k, loop.outcome(1))
+		loop.stop()
 	})
 }
 
