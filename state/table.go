@@ -42,7 +42,8 @@ func (opt) tableOpt() {}
 // ExpireAfter makes a key lose its value d after it was last set, by the clock of the member. Get does not extend that
 // time. A record that was written before the value expired still finds it, however late the loop processes that record.
 // So d need not allow for an outage or a backlog. Get goes by the record's timestamp for that. If a producer writes
-// old timestamps, its records can find a value for up to an eighth of d, or a second, too long.
+// old timestamps, its records can find a value for up to an eighth of d, or a second, too long. Those that it
+// writes while no loop runs can find any value that has expired since the loop stopped.
 //
 // Once the loop has committed all input that was written before the expiry, it frees the value within an eighth of d plus
 // 30 s. A longer d does not bring such values back. The changelog's retention deletes the record later. Expiry writes

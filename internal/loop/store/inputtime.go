@@ -32,7 +32,8 @@ func (s *Store) NoteInputEnd(offset int64, at time.Time) {
 	b := s.base
 	isSpent := func(e inputEnd) bool { return e.at.Add(-s.lifetime).UnixMilli() < b.digests.horizon }
 	ends := slices.DeleteFunc(b.inputEnds, isSpent)
-	b.inputEnds = append(ends[:min(len(ends), maxInputEnds-1)], inputEnd{at, offset})
+	b.inputEnds = ends[:min(len(ends), maxInputEnds-1)]
+	b.inputEnds = append(b.inputEnds, inputEnd{at, offset})
 }
 
 // InputTime returns a time before which no record at or after an offset was written. That is the Unix epoch if no note

@@ -65,7 +65,7 @@ func Inspect(ctx context.Context, tc *transport.Client, topic, group string) (*S
 
 // groups returns the sorted names of the groups that have a claim, a checkpoint or a baseline.
 func (v *View) groups() []string {
-	var groups []string
+	groups := make([]string, 0, len(v.done))
 	for name := range v.done {
 		groups = append(groups, groupIn(name))
 	}
