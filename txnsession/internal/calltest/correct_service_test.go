@@ -39,10 +39,11 @@ func TestCorrectCalls(t *testing.T) {
 // service is a correct program whose goroutines share two pools, and have a session each.
 type service struct {
 	*program
-	host    *process
-	pool    *txnsession.Pool
-	inner   *txnsession.Pool // for nested transactions, which could wait forever for the pool of the outer ones
-	running sync.WaitGroup
+	host     *process
+	pool     *txnsession.Pool
+	poolSize int
+	inner    *txnsession.Pool // for nested transactions, which could wait forever for the pool of the outer ones
+	running  sync.WaitGroup
 }
 
 func newService(t *testing.T, d *dice) *service {
@@ -54,7 +55,8 @@ func newService(t *testing.T, d *dice) *service {
 	v := &service{program: newProgram(s, time.Second)}
 	v.host = v.start("service")
 	v.committer = v.start("committer")
-	v.pool = v.host.newPool("pool", pick(d, 1, 1, 2, 3))
+	v.poolSize = pick(d, 1, 1, 2, 3)
+	v.pool = v.host.newPool("pool", v.poolSize)
 	v.inner = v.host.newPool("inner", 1)
 	return v
 }

@@ -17,6 +17,10 @@ type stream struct {
 	consumer *kgo.Client
 	transact transactor
 	left     int // records that are not committed yet
+
+	// sendsEachPoll is set on a shared pool of one session. Another request's abort between two polls can look like a
+	// forgotten Rewind there, so Rewind's documentation asks for the offsets of each poll.
+	sendsEachPoll bool
 }
 
 func (v *service) newStream() *stream {
@@ -25,7 +29,9 @@ func (v *service) newStream() *stream {
 	require.NoError(v, err)
 	v.Cleanup(consumer.Close)
 	s := &stream{service: v, consumer: consumer, transact: v.inPool(v.pool), left: 4 + v.intN(10)}
+	s.sendsEachPoll = v.poolSize == 1
 	if v.oneIn(3) {
+		s.sendsEachPoll = false
 		s.transact = v.inSession(v.newOwnSession(v.host, "stream"))
 	}
 	require.NoError(v, consumer.ProduceSync(v.host.ctx(), v.newRecords(s.left, ordersTopic)...).FirstErr())
@@ -42,7 +48,7 @@ func (s *stream) run() {
 func (s *stream) copyBatch(ctx context.Context) {
 	polls, records := s.gather(ctx)
 	sent := polls
-	if s.oneIn(2) {
+	if s.oneIn(2) && !s.sendsEachPoll {
 		sent = polls[len(polls)-1:] // its offset covers the earlier polls
 	}
 	a := s.newAttempt(records)
