@@ -22,10 +22,10 @@
 //	KTXN_SEEDS=5000 go test ./txnloop/internal/randomtest -timeout 1h   # that many new seeds
 //	KTXN_SEED=17 go test ./txnloop/internal/randomtest -count 20        # one, with its full log
 //
-// That is TestRandomScenarios. Its faults excuse any delay and any repeated call, so three more tests run
+// That is TestRandomScenarios. Its faults excuse any delay and any repeated call, so four more tests run
 // on a healthy cluster, with proportionally fewer seeds. TestTenants puts slow, failing, hot and backlogged
 // tenants beside a healthy one, and checks its delay, the repeated calls and the output that is held.
 // TestDeliveries restarts a member of a share group, and checks that no good record becomes a dead letter.
 // TestDrops restarts members during outages until the group drops records, and mixes in plain acknowledgements and an
-// operator's skips.
+// operator's skips. TestOrderThroughOutages checks that no call overtakes an earlier record of its key.
 package randomtest

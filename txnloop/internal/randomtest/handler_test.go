@@ -119,8 +119,8 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 		c.errorf("call %d: Attempt is %d in try %d of %v", c.number, attempt, try, in)
 	}
 
-	if c.keepsOrder {
-		c.checkTurn(in)
+	if earlier := c.overtakenBy(in); c.keepsOrder && earlier != nil {
+		c.errorf("call %d: %v has overtaken %v", c.number, in, earlier)
 	}
 
 	succeeded := false // also after a panic
@@ -150,23 +150,20 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 	return err
 }
 
-// checkTurn checks that the handler has succeeded for each earlier record with the key of in. Unlike checkCallOrder, it
-// also covers the calls that are not committed, such as probes.
-func (c *call) checkTurn(in *input) {
-	var overtaken *input
-	c.update(func() {
-		for _, earlier := range c.inputs[:in.id] {
-			a, b := earlier.record, in.record
-			hasSameKey := a.Key != nil && b.Key != nil && bytes.Equal(a.Key, b.Key)
-			mustPrecede := a.Topic == b.Topic && a.Partition == b.Partition && hasSameKey
-			if mustPrecede && !earlier.hasSucceeded && !earlier.needsLetter() {
-				overtaken = earlier
-			}
+// overtakenBy returns an earlier record with the key of in for which the handler has not succeeded, or nil. Unlike
+// checkCallOrder, it also covers the calls that are not committed, such as probes.
+func (w *world) overtakenBy(in *input) *input {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, earlier := range w.inputs[:in.id] {
+		a, b := earlier.record, in.record
+		hasSameKey := a.Key != nil && b.Key != nil && bytes.Equal(a.Key, b.Key)
+		mustPrecede := a.Topic == b.Topic && a.Partition == b.Partition && hasSameKey
+		if mustPrecede && !earlier.hasSucceeded && !earlier.needsLetter() {
+			return earlier
 		}
-	})
-	if overtaken != nil {
-		c.errorf("call %d: %v has overtaken %v", c.number, in, overtaken)
 	}
+	return nil
 }
 
 // writeResults does the work for a record, whose key had the value read.
