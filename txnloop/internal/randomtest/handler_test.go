@@ -119,7 +119,7 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 		c.errorf("call %d: Attempt is %d in try %d of %v", c.number, attempt, try, in)
 	}
 
-	if earlier := c.overtakenBy(in); c.keepsOrder && earlier != nil {
+	if earlier := c.overtakenBy(in); c.keepsOrder && len(earlier) > 0 {
 		c.errorf("call %d: %v has overtaken %v", c.number, in, earlier)
 	}
 
@@ -150,9 +150,9 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 	return err
 }
 
-// overtakenBy returns an earlier record with the key of in for which the handler has not succeeded, or nil. Unlike
+// overtakenBy returns the earlier records with the key of in for which the handler has not succeeded. Unlike
 // checkCallOrder, it also covers the calls that are not committed, such as probes.
-func (w *world) overtakenBy(in *input) *input {
+func (w *world) overtakenBy(in *input) (overtaken []*input) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, earlier := range w.inputs[:in.id] {
@@ -160,10 +160,10 @@ func (w *world) overtakenBy(in *input) *input {
 		hasSameKey := a.Key != nil && b.Key != nil && bytes.Equal(a.Key, b.Key)
 		mustPrecede := a.Topic == b.Topic && a.Partition == b.Partition && hasSameKey
 		if mustPrecede && !earlier.hasSucceeded && !earlier.needsLetter() {
-			return earlier
+			overtaken = append(overtaken, earlier)
 		}
 	}
-	return nil
+	return overtaken
 }
 
 // writeResults does the work for a record, whose key had the value read.

@@ -13,6 +13,9 @@ import (
 
 // TestOrderThroughOutages gives a loop a backlog, and a database that goes down several times with plain errors. Most
 // outages last long enough for a probe, and one may end at any call.
+//
+// An outage can begin just after another. A record that fails through both, while others succeed in between, looks bad
+// and becomes a dead letter. Only such a record may be overtaken.
 func TestOrderThroughOutages(t *testing.T) {
 	const records, outages, longestOutage = 120, 4, 4 * time.Minute
 	runSeeds(t, 12, func(t *testing.T, seed uint64) {
@@ -27,15 +30,18 @@ func TestOrderThroughOutages(t *testing.T) {
 			inputs[i] = s.plainInput(s.topics[0], s.rand.Int32N(s.partitions))
 		}
 		w.write(inputs)
-		db := &database{world: w, outages: make(map[int]time.Duration)}
+		db := &database{world: w, outages: make(map[int]time.Duration), overtaken: make(map[int]bool)}
 		for range outages {
 			db.outages[s.rand.IntN(records/2)] = s.upTo(longestOutage)
 		}
 
 		w.startWith(txnloop.Each(db.apply))
-		require.Eventually(t, db.hasAppliedAll, 2*outages*longestOutage, time.Second)
+		hasFinished := func() bool { return db.appliedCount()+len(w.read(letterTopic)) >= records }
+		require.Eventually(t, hasFinished, 2*outages*longestOutage, time.Minute)
 		w.shutDown()
-		require.Empty(t, w.read(letterTopic))
+		for id := range db.overtaken {
+			require.False(t, inputs[id].hasSucceeded, "%v has succeeded after a call for a later record of its key", inputs[id])
+		}
 	})
 }
 
@@ -45,6 +51,7 @@ type database struct {
 
 	outages   map[int]time.Duration // the outages that have not begun, by the number of applied records before each
 	applied   int
+	overtaken map[int]bool // by the ID of the input
 	downUntil time.Time
 }
 
@@ -53,11 +60,12 @@ func (db *database) apply(_ context.Context, _ *txnloop.Tx, r *kgo.Record) error
 	if err != nil {
 		return err
 	}
-	if earlier := db.overtakenBy(in); earlier != nil {
-		db.errorf("%v has overtaken %v", in, earlier)
-	}
+	overtaken := db.overtakenBy(in)
 	db.mu.Lock()
 	defer db.mu.Unlock()
+	for _, earlier := range overtaken {
+		db.overtaken[earlier.id] = true
+	}
 	if d, begins := db.outages[db.applied]; begins {
 		delete(db.outages, db.applied)
 		db.downUntil = time.Now().Add(d)
@@ -72,8 +80,8 @@ func (db *database) apply(_ context.Context, _ *txnloop.Tx, r *kgo.Record) error
 	return nil
 }
 
-func (db *database) hasAppliedAll() bool {
+func (db *database) appliedCount() int {
 	db.mu.Lock()
 	defer db.mu.Unlock()
-	return db.applied == len(db.inputs)
+	return db.applied
 }
