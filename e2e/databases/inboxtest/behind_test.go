@@ -125,12 +125,12 @@ func TestEmptyDatabaseIsBehindUntilTheGroupIsReset(t *testing.T) {
 func TestLossThatIsMendedDuringTheCheckDoesNotEndRun(t *testing.T) {
 	onLoop(t, sqlite, func(k *loopKit) {
 		k.processNew(5)
-		k.exec("CREATE TABLE saved AS SELECT * FROM inbox", "DELETE FROM inbox")
+		k.exec("CREATE TABLE saved AS SELECT * FROM inbox", "DELETE FROM inbox") //nolint:unqueryvet // it copies whole rows
 		var begins atomic.Int32
 		mended := make(chan error, 1)
 		loop := k.start(inbox.Handler(k.box, func(ctx context.Context) (*sql.Tx, outbox.Tx, error) {
 			if begins.Add(1) == 2 {
-				_, err := k.plain.ExecContext(ctx, "INSERT INTO inbox SELECT * FROM saved")
+				_, err := k.plain.ExecContext(ctx, "INSERT INTO inbox SELECT * FROM saved") //nolint:unqueryvet // it copies whole rows
 				mended <- err
 			}
 			return inbox.SQL(k.db)(ctx)

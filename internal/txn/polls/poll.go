@@ -48,6 +48,12 @@ func (p Positions) Of(topic string, part int32) (offset int64, moved bool) {
 	return -1, false
 }
 
+// CommittedSince returns the group's offset as the client knows it, and whether it knew another at an earlier time.
+func (p Positions) CommittedSince(earlier Positions, topic string, part int32) (committed kgo.EpochOffset, isNew bool) {
+	committed = p.committedOffset(topic, part)
+	return committed, committed.Offset != earlier.committedOffset(topic, part).Offset
+}
+
 // committedOffset returns the last offset that the client has fetched or committed for
 // the group, or -1.
 func (p Positions) committedOffset(topic string, part int32) kgo.EpochOffset {

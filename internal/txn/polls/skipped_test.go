@@ -32,7 +32,7 @@ func TestAbortedPollIsReportedUntilARewindReturnsToIt(t *testing.T) {
 	log := logAfterAbort()
 	require.Equal(t, polls.Skipped{First: 0, Last: 9}, continueWith(log, tenFrom(10), nil))
 	require.Equal(t, polls.Skipped{First: 0, Last: 9}, continueWith(log, tenFrom(20), nil))
-	require.Zero(t, log.Rewind(tenFrom(20))[input.Topic][0].Offset)
+	require.Zero(t, log.Rewind(tenFrom(20), unmoved())[input.Topic][0].Offset)
 	require.Zero(t, continueWith(log, tenFrom(0), nil))
 }
 
@@ -40,7 +40,7 @@ func TestRewindSkipsNoPoll(t *testing.T) {
 	require.Zero(t, continueWith(logAfterAbort(), tenFrom(5), nil))
 
 	log := logAfterAbort()
-	log.Rewind(tenFrom(0))
+	log.Rewind(tenFrom(0), unmoved())
 	require.Zero(t, continueWith(log, tenFrom(10), nil))
 }
 
@@ -66,7 +66,7 @@ func TestAbortOfALaterTransactionSkipsNoPollOfAPreparedOne(t *testing.T) {
 		log.Add(tenFrom(10))
 		log.Send(input, 20, later, nil, unmoved)
 		later.Settle(false, true)
-		log.Rewind(tenFrom(10))
+		log.Rewind(tenFrom(10), unmoved())
 		prepared.Settle(false, isPreparedAborted)
 		isReported := continueWith(log, tenFrom(10), nil) == polls.Skipped{First: 0, Last: 9}
 		require.Equal(t, isPreparedAborted, isReported)
@@ -83,6 +83,6 @@ func TestAbortSkipsOnlyWhatNoEarlierTransactionHasCommitted(t *testing.T) {
 		log.Send(input, 10, second, nil, unmoved)
 		second.Settle(false, true)
 		require.Equal(t, want, continueWith(log, tenFrom(10), nil))
-		require.Equal(t, committed, log.Rewind(tenFrom(10))[input.Topic][0].Offset)
+		require.Equal(t, committed, log.Rewind(tenFrom(10), unmoved())[input.Topic][0].Offset)
 	}
 }
