@@ -71,7 +71,7 @@ func TestCreateChangelog(t *testing.T) {
 			configs[c.Key] = c.MaybeValue()
 		}
 		require.Equal(k, "compact,delete", configs["cleanup.policy"])
-		require.Equal(k, strconv.FormatInt((26*time.Hour).Milliseconds(), 10), configs["retention.ms"])
+		require.Equal(k, strconv.FormatInt((2*time.Hour+7*24*time.Hour).Milliseconds(), 10), configs["retention.ms"])
 
 		require.ErrorIs(k, counts.CreateChangelog(k.Ctx(), nc, "missing"), kerr.UnknownTopicOrPartition)
 		require.ErrorIs(k, counts.CreateChangelog(k.Ctx(), nil, k.Topic), state.ErrInvalid)

@@ -15,8 +15,8 @@ import (
 	"github.com/ktxn/ktxn/txnloop/txnlooptest"
 )
 
-// docs/databases.md advises setting a table's value outside the inbox's function.
-func TestValueThatIsSetInsideTheInboxIsLostWhenTheCallIsRepeated(t *testing.T) {
+// docs/state.md advises setting a table's value outside the inbox's function.
+func TestValueCanBeSetOnlyOutsideTheInboxsFunction(t *testing.T) {
 	table := state.NewTable("totals", state.JSON[int]())
 	for _, isInside := range []bool{false, true} {
 		db, _, _ := setUp(t)
@@ -34,7 +34,7 @@ func TestValueThatIsSetInsideTheInboxIsLostWhenTheCallIsRepeated(t *testing.T) {
 		}
 		values := txnlooptest.NewTable(state.JSON[int]())
 		_, err := values.Replay(t.Context(), handle, &kgo.Record{Topic: "orders", Key: []byte("tea")})
-		require.NoError(t, err)
+		require.Equal(t, isInside, err != nil, "%v", err)
 		_, hasValue, err := values.Get([]byte("tea"))
 		require.NoError(t, err)
 		require.Equal(t, !isInside, hasValue)
