@@ -129,7 +129,9 @@ func TestRetryMayUseTheContextOrTheProducerOfAFailedDo(t *testing.T) {
 
 		require.NoError(t, p.Do(k.Ctx(), func(ctx context.Context, s *txnsession.Session) error {
 			out := k.producerFor(s)
-			require.Same(t, out, k.producerFor(s))
+			again, err := producer.For(s)
+			require.NoError(t, err)
+			require.Same(t, out, again)
 			out.Produce(debit.Context, debit, nil)
 			kept.Produce(ctx, k.newRecord("credit"), nil)
 			kept.Produce(ofAnotherFailure, k.newRecord("audit"), nil)
