@@ -161,7 +161,8 @@ func TestAValueThatKafkaRejectsAsTooLargeFailsOnlyItsRecord(t *testing.T) {
 	})
 	for _, texts := range [][]string{{"a=1", "b=1", "b=huge", "a=2", "b=2", "c=1"}, {"a=3", "b=3"}} {
 		d.write(0, texts...)
-		require.NoError(t, d.finish(d.startLoop(d.input(), join, joined.Opt(), txnloop.DeadLetters(letters), txnloop.RetryFor(time.Second))))
+		loop := d.startLoop(d.input(), join, joined.Opt(), txnloop.DeadLetters(letters), txnloop.RetryFor(time.Second), txnloop.ProbeAhead())
+		require.NoError(t, d.finish(loop))
 	}
 	require.Equal(t, map[string]int{"a": 123, "b": 123, "c": 1}, d.totals())
 	require.Equal(t, []string{"huge"}, testkit.Values(d.committedIn(letters)))
