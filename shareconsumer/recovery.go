@@ -72,6 +72,11 @@ func (rc *recovery) take(limit int) (recs []*Record) {
 			rc.claims.drop(r.lock)
 			continue
 		}
+		if pr.passesOver(r.Record) {
+			rc.claims.drop(r.lock)
+			pr.mark(kgo.AckAccept, []*lockedRecord{r.lock})
+			continue
+		}
 		r.lock.extendWithoutLock(pr.now())
 		rc.out[r.lock.place()] = r.lock
 		recs = append(recs, r)

@@ -1,7 +1,10 @@
 package shareconsumer_test
 
 import (
+	"context"
+	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -12,7 +15,9 @@ import (
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/shareconsumer"
+	"github.com/ktxn/ktxn/txnsession"
 )
 
 func (k *kit) pollBatch(c *shareconsumer.Consumer, n int) shareconsumer.Batch {
@@ -232,5 +237,79 @@ func TestCloseAfterARewindSendsValidMarksBesideAStaleRelease(t *testing.T) {
 		require.NoError(k, c.Close(k.Ctx()))
 		require.Positive(k, k.Net.Requests(int16(kmsg.ShareAcknowledge)))
 		k.requireBatch(k.pollBatch(k.consumer(), 1), 2, "b")
+	})
+}
+
+func TestRewindOfOneRecordLeavesItsRunningSibling(t *testing.T) {
+	eachClaims(t, func(k *claimKit) {
+		c, s := k.member("id")
+		k.write("failed", "running")
+		recs := k.poll(c, 2)
+		recs[0].Rewind()
+		again, err := c.Poll(k.Ctx(), 2)
+		require.NoError(k, err)
+		k.requireBatch(again, 1, "failed")
+
+		require.NoError(k, s.Begin(k.Ctx()))
+		k.stage(c, s, recs[1], again.Records[0])
+		require.NoError(k, s.Commit(k.Ctx()))
+		k.nothing(c, 300*time.Millisecond)
+	})
+}
+
+// docs/reference/share-groups.md advises storing the result of an expensive job.
+func TestStoredResultOutlastsAFailedTransaction(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		e.Write("tea")
+		c, err := shareconsumer.New(e.Client, "billing", shareconsumer.Topics("orders"), shareconsumer.ClaimLog("ktxn-claims"), shareconsumer.AutoRenew())
+		require.NoError(t, err)
+		defer c.Close(t.Context())
+		pool, err := txnsession.NewPool(e.Client, "biller", 2)
+		require.NoError(t, err)
+		defer pool.Close(t.Context())
+		require.NoError(t, pool.Initialize(t.Context()))
+
+		var results sync.Map
+		var jobs, transactions atomic.Int32
+		work := func(order *shareconsumer.Record) error {
+			place := fmt.Sprint(order.Topic, "/", order.Partition, "/", order.Offset)
+			result, isStored := results.Load(place)
+			if !isStored || !isFollowed {
+				jobs.Add(1)
+				result = order.Value
+				results.Store(place, result)
+			}
+			err := pool.Do(t.Context(), func(ctx context.Context, s *txnsession.Session) error {
+				out, err := producer.For(s)
+				if err != nil {
+					return err
+				}
+				out.Produce(ctx, &kgo.Record{Topic: "bills", Value: result.([]byte)}, nil)
+				err = c.AcknowledgeTransactionally(ctx, s, shareconsumer.Accept(order)...)
+				if transactions.Add(1) == 1 {
+					return bubble.ErrDown
+				}
+				return err
+			})
+			if err == nil {
+				results.Delete(place)
+			}
+			return err
+		}
+		var workers sync.WaitGroup
+		running := e.Within(time.Minute)
+		for range 2 {
+			workers.Go(func() {
+				for order, err := range c.Records(running) {
+					if err == nil && work(order) != nil {
+						order.Rewind()
+						time.Sleep(time.Second) // the bubble's clock
+					}
+				}
+			})
+		}
+		workers.Wait()
+		e.RequireCommitted("bills", "tea")
+		require.EqualValues(t, bubble.IfFollowed(isFollowed, 1, 2), jobs.Load())
 	})
 }

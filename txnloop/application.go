@@ -10,13 +10,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/deadletter"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/loop/changelog"
 	"github.com/ktxn/ktxn/internal/loop/looptxn"
 	"github.com/ktxn/ktxn/internal/loop/member"
-	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/loop/sources"
+	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -35,6 +36,8 @@ type application[R comparable] struct {
 	txns        *looptxn.Transactions
 	turn        chan struct{} // if set, each call holds it: see group.Config.Turn
 
+	deliveryCount func(R) int32 // nil in a consumer group
+
 	member *member.Member[R] // nil until run
 
 	handlerTime   atomic.Int64 // the nanoseconds spent in the handler since the last commit
@@ -44,7 +47,7 @@ type application[R comparable] struct {
 func newApplication[R comparable](l *Loop, contexts *member.Contexts, number int, record func(R) *kgo.Record) *application[R] {
 	a := &application[R]{
 		l: l, number: number, contexts: contexts, values: context.WithoutCancel(contexts.Work), record: record,
-		deadLetters: member.DeadLetters{Topic: l.cfg.deadLetters, Group: l.group, Name: l.group, Number: number, StackOf: stackOf},
+		deadLetters: member.DeadLetters{Builder: deadletter.Builder{Topic: l.cfg.deadLetters, Group: l.group, Name: l.group, Number: number, StackOf: stackOf}},
 	}
 	a.onLateUse = a.reportLate
 	return a

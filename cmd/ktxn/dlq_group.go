@@ -94,7 +94,7 @@ func (r *replay) announce(ctx context.Context, d *replayDestination, group strin
 	d.announced[group] = true
 	switch others := d.readers.Except(group); {
 	case group != "" && len(others) > 0:
-		r.notef("Records for group %s go to %s, which is also read by %s. Up-to-date ktxn loops and sinks pass over them; any other client processes them too.", group, d.name, replayGroupList(others))
+		r.notef("Records for group %s go to %s, which is also read by %s. Up-to-date ktxn loops, sinks and share consumers pass over them; any other client processes them too.", group, d.name, replayGroupList(others))
 	case group != "":
 		r.notef("Records for group %s go to %s.", group, d.name)
 	case len(others) > 0:

@@ -41,8 +41,8 @@ func (a *app) dlqReplayCommand() *cobra.Command {
 		Short: "Send dead letters back to their source, exactly once",
 		Long: `Send the pending dead letters in TOPIC back to where they came from.
 
-Each record is tagged with the group that failed to process it. The ktxn loops
-and sinks of other groups pass over it, but any other client gets it again.
+Each record is tagged with the group that failed to process it. In other groups,
+ktxn's loops, sinks and share consumers pass over it, and other clients do not.
 So if other groups read the topic, the replay prompts, or needs --yes. It does
 the same if the records get no tag, or the topic may be compacted.
 

@@ -12,7 +12,7 @@ import (
 	"github.com/ktxn/ktxn/cmd/ktxn/internal/dlq"
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/kafka/query"
-	"github.com/ktxn/ktxn/internal/loop/replaytag"
+	"github.com/ktxn/ktxn/internal/replaytag"
 )
 
 // sourceRecords reads the records that have become dead letters. It is given their offsets in advance, and reads

@@ -3,35 +3,21 @@ package member
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strconv"
-	"strings"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop/replaytag"
+	"github.com/ktxn/ktxn/internal/deadletter"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/replaytag"
 )
 
 // DeadLetters builds the dead letters of a member.
 type DeadLetters struct {
-	// Topic is where the dead letters go. It is empty if the member writes none.
-	Topic string
-	// Group is the group that reads the records.
-	Group string
-	// Name and Number identify the member.
-	Name   string
-	Number int
-	// MaxAge is how old a timestamp may be without the topic deleting or rejecting the record early.
-	MaxAge time.Duration
-	// StackOf returns the stack of a panic in err, or nil.
-	StackOf func(err error) []byte
+	deadletter.Builder
 
 	sawKeyless bool // the last dead letters included one without a key
-	addsKeys   bool // a record without a key gets its origin as the key of its dead letter
 }
 
 const opDeadLetter = "dead letter"
@@ -45,20 +31,9 @@ func (d *DeadLetters) Correct(err error) bool {
 		return false
 	}
 	d.sawKeyless = false
-	d.addsKeys = true
+	d.AddsKeys = true
 	return true
 }
-
-const (
-	connectHeaders = "__connect.errors."
-	// timestampHeader holds a record's original timestamp, in decimal Unix milliseconds, if its dead
-	// letter has another.
-	timestampHeader = "__ktxn.errors.timestamp"
-	// maxErrorText keeps a long error from making the dead letter too large.
-	maxErrorText = 16 << 10
-	// maxClockSkew is how far ahead a timestamp may be. Brokers reject those that are far ahead.
-	maxClockSkew = time.Minute
-)
 
 // Reject passes rejected records and their dead letters to a destination.
 func Reject[R comparable](ctx context.Context, c Destination[R], source Source[R], d *DeadLetters, rejected []scheduler.Rejection[R]) error {
@@ -78,7 +53,7 @@ func Reject[R comparable](ctx context.Context, c Destination[R], source Source[R
 			forOthers = append(forOthers, recs[i])
 			continue
 		}
-		letter := d.letterOf(r, rejected[i].Err)
+		letter := d.LetterOf(r, rejected[i].Err)
 		letter.Context = WithValues(ctx, r.Context) //nolint:fatcontext // each letter has its own, with its record's trace
 		own = append(own, recs[i])
 		letters = append(letters, letter)
@@ -99,66 +74,4 @@ func RecordsOf[R comparable](rejected []scheduler.Rejection[R]) []R {
 		recs[i] = r.Record
 	}
 	return recs
-}
-
-// letterOf returns a copy of a record with Kafka Connect's headers for its origin and its error.
-// They replace those of an earlier failure, which a replayed dead letter has.
-func (d *DeadLetters) letterOf(r *kgo.Record, cause error) *kgo.Record {
-	isForwarded := hasForwardedOrigin(r)
-	headers := slices.DeleteFunc(slices.Clone(r.Headers), func(h kgo.RecordHeader) bool {
-		switch h.Key {
-		case replaytag.GroupHeader, replaytag.Header, replaytag.ProducerHeader:
-			return true
-		case replaytag.OriginHeader:
-			// Only the producer ID of r shows whether the origin applies, and the letter gets another producer ID.
-			return isForwarded
-		}
-		return strings.HasPrefix(h.Key, connectHeaders)
-	})
-	add := func(key, value string) { headers = append(headers, kgo.RecordHeader{Key: key, Value: []byte(value)}) }
-	add(connectHeaders+"topic", r.Topic)
-	add(connectHeaders+"partition", strconv.Itoa(int(r.Partition)))
-	add(connectHeaders+"offset", strconv.FormatInt(r.Offset, 10))
-	add(connectHeaders+"connector.name", d.Name)
-	add(connectHeaders+"task.id", strconv.Itoa(d.Number))
-	add(connectHeaders+"stage", "TASK_PUT")
-	add(connectHeaders+"exception.message", clip(cause.Error()))
-	if stack := d.StackOf(cause); stack != nil {
-		add(connectHeaders+"exception.stacktrace", clip(string(stack)))
-	}
-	add(replaytag.GroupHeader, d.Group)
-	timestamp := r.Timestamp
-	age := time.Since(timestamp)
-	isTooOld := age > d.MaxAge
-	isTooFarAhead := age < -maxClockSkew
-	if isTooOld || isTooFarAhead {
-		isTimestamp := func(h kgo.RecordHeader) bool { return h.Key == timestampHeader }
-		if isForwarded {
-			headers = slices.DeleteFunc(headers, isTimestamp)
-		}
-		if !slices.ContainsFunc(headers, isTimestamp) {
-			add(timestampHeader, strconv.FormatInt(timestamp.UnixMilli(), 10))
-		}
-		timestamp = time.Now()
-	}
-	key := r.Key
-	if key == nil && d.addsKeys {
-		key = fmt.Appendf(nil, "%s/%d/%d", r.Topic, r.Partition, r.Offset)
-	}
-	return &kgo.Record{Topic: d.Topic, Key: key, Value: r.Value, Headers: headers, Timestamp: timestamp}
-}
-
-// hasForwardedOrigin reports whether r has inherited the headers of a replayed record. Its timestampHeader is then that
-// record's too. If the dead letter kept it, a replay could not name r as the origin, and a rewind would apply both.
-func hasForwardedOrigin(r *kgo.Record) bool {
-	_, isCopy := replaytag.OriginOf(r)
-	return !isCopy && slices.ContainsFunc(r.Headers, func(h kgo.RecordHeader) bool { return h.Key == replaytag.OriginHeader })
-}
-
-// clip trims a text to maxErrorText bytes, and marks the cut.
-func clip(text string) string {
-	if len(text) <= maxErrorText {
-		return text
-	}
-	return strings.ToValidUTF8(text[:maxErrorText], "") + " ..."
 }

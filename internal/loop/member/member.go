@@ -12,6 +12,7 @@ import (
 
 	"github.com/ktxn/ktxn/internal/loop/changelog"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/replaytag"
 )
 
 // Config configures a member.
@@ -85,7 +86,7 @@ type Member[R comparable] struct {
 	paused       bool                 // the scheduler has been told to pause
 	errs         []error              // the errors that Run will return
 
-	loggedAddressees []string // the other groups for which a passed-over record has been logged
+	passedOver replaytag.PassedOver
 }
 
 // These limit the capacity of Member.events, which has room for the results of all concurrent calls.

@@ -3,9 +3,6 @@ package member
 import (
 	"slices"
 
-	"github.com/twmb/franz-go/pkg/kgo"
-
-	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 )
 
@@ -68,10 +65,6 @@ func (p *passOver[R]) Finish(err error) (scheduler.Result[R], []Output) {
 	return res, output
 }
 
-// maxLoggedAddressees limits for how many groups a member logs a passed-over record. Any producer can write the
-// header that names the group, so the log and the memory would otherwise have no bound.
-const maxLoggedAddressees = 100
-
 // reportPassedOver returns how many records of committed calls were replayed for another group, and tells the log
 // and the observers. Counting them when a call starts would count them again in each retry.
 func (m *Member[R]) reportPassedOver(calls []*scheduler.Call[R]) (records int) {
@@ -79,7 +72,7 @@ func (m *Member[R]) reportPassedOver(calls []*scheduler.Call[R]) (records int) {
 		for _, r := range c.Accepted {
 			if c.IsSkipped(r) && m.cfg.Scheduler.IsForOther(r) {
 				records++
-				m.logFirstPassedOver(m.cfg.Record(r))
+				m.passedOver.Log(m.cfg.Source.Transport().Logger(), m.cfg.Source.Group(), m.cfg.Record(r))
 			}
 		}
 	}
@@ -89,17 +82,4 @@ func (m *Member[R]) reportPassedOver(calls []*scheduler.Call[R]) (records int) {
 		}
 	}
 	return records
-}
-
-// logFirstPassedOver logs r if it is the first record that was replayed for its group. If this member's group has
-// replaced that group, nobody processes those replays. An earlier line about a group that still runs must not hide that.
-func (m *Member[R]) logFirstPassedOver(r *kgo.Record) {
-	addressee := replaytag.AddresseeOf(r)
-	if slices.Contains(m.loggedAddressees, addressee) || len(m.loggedAddressees) == maxLoggedAddressees {
-		return
-	}
-	m.loggedAddressees = append(m.loggedAddressees, addressee)
-	m.cfg.Source.Transport().Logger().Log(kgo.LogLevelWarn,
-		"passing over records that were replayed for another group; if that group no longer runs, replay them for this one, unless this one has processed the originals, as in a rebuild",
-		"group", m.cfg.Source.Group(), "replayed_for", addressee, "topic", r.Topic, "partition", r.Partition, "offset", r.Offset)
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
-	"github.com/ktxn/ktxn/internal/loop/replaytag"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/replaytag"
 	"github.com/ktxn/ktxn/internal/share/claimlog"
 	"github.com/ktxn/ktxn/internal/share/groupconfig"
 )

@@ -180,7 +180,7 @@ func init() {
 			"^TestOriginalInAnotherTopicGetsAMarkOnlyIfTheGroupReadsThat$/sqlite",
 			Edit{origins, "if !isRead {", "if false {"}),
 		inboxMutant("inbox/skips-a-replayed-record-that-was-requeued", "^TestCopyIsSkippedButItsRequeuedRecordTakesEffect$",
-			Edit{"internal/loop/replaytag/origin.go", " || isForwarded(r)", ""}),
+			Edit{"internal/replaytag/origin.go", " || isForwarded(r)", ""}),
 
 		// Rule 18, in inbox/twins.go: never take an origin's mark for a place where the group has been.
 		inboxMutant("inbox/advises-a-rewind-to-the-mark-of-an-origin", "^TestRewindStaysOutOfThePredecessorsWork$/sqlite",

@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop/replaytag"
+	"github.com/ktxn/ktxn/internal/replaytag"
 )
 
 // earlierHeader names an earlier copy of a record that was sent again, as 1:OFFSET:GROUP. The record has one

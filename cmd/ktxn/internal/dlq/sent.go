@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop/replaytag"
+	"github.com/ktxn/ktxn/internal/replaytag"
 )
 
 // maxSent limits the memory of a replay to about 200 MB. Later letters are not remembered, so their repeats are sent.
