@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -38,6 +39,26 @@ func (k *kit) deliver(n int) (redelivered int) {
 		}
 	}
 	return redelivered
+}
+
+func TestHandlerSeesEachRecordsDeliveryCount(t *testing.T) {
+	serialAndConcurrent(t, []setup{withClaims}, 1, func(k *kit, concurrency txnloop.Opt) {
+		k.produce(2)
+		k.deliver(2)
+		k.deliver(2)
+		k.produce(2)
+		var counts [4]atomic.Int32
+		k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+			for _, r := range recs {
+				counts[r.Offset].Store(tx.DeliveryCount(r))
+			}
+			assert.Zero(k, tx.DeliveryCount(nil))
+			assert.Zero(k, tx.DeliveryCount(&kgo.Record{Topic: "other"}))
+			return k.mirror(ctx, tx, recs)
+		}, concurrency)
+		k.finished()
+		require.Equal(k, []int32{3, 3, 1, 1}, []int32{counts[0].Load(), counts[1].Load(), counts[2].Load(), counts[3].Load()})
+	})
 }
 
 func TestSlowHandlerLocksFewRecords(t *testing.T) {

@@ -53,6 +53,12 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 			tx.failures[i] = call.Failures[r]
 		}
 	}
+	if a.deliveryCount != nil {
+		tx.delivered = slices.Grow(tx.one.delivered[:0], len(call.Records))
+		for _, r := range call.Records {
+			tx.delivered = append(tx.delivered, a.deliveryCount(r))
+		}
+	}
 	mayWriteEarly := cfg.concurrency == 1 || call.Alone
 	if mayWriteEarly {
 		tx.txn = &earlyTxn{join: call.Join, txns: a.txns, work: a.contexts.Work, produced: call.Produced, turn: make(chan struct{}, 1)}

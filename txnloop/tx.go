@@ -33,6 +33,7 @@ type Tx struct {
 	topics    []string       // the topics of the input, to which it must not be forwarded; empty with oneTopic
 	oneTopic  bool           // the producer ignores the Topic of records
 	failures  []int          // how often each record in read has failed; nil if none has
+	delivered []int32        // the delivery count of each record in read; nil in a consumer group
 	isProbe   bool           // the call is a probe, so its output is discarded
 	maxHeld   int64          // the bytes of output beyond which the call writes early, or else is too large
 	maxWrites int64          // the bytes of a table's values after which Each ends the call
@@ -41,7 +42,7 @@ type Tx struct {
 	group     *group.Source  // the member's consumer group; nil in a share group, and without a loop
 	outputs   *outputTopics  // the loop's checks of output topics; nil without a loop
 
-	one oneRecord // the memory of read and topics in a call of one record
+	one oneRecord // the memory of read, topics and delivered in a call of one record
 
 	txn          *earlyTxn // nil if the call cannot write before it returns
 	cannotEnlist error     // why the call cannot use Enlist, or nil if it can
@@ -69,8 +70,9 @@ type Tx struct {
 // oneRecord has the arrays behind the slices of a call with one record, as every concurrent call is. That saves
 // an allocation for each.
 type oneRecord struct {
-	read   [1]*kgo.Record
-	topics [1]string
+	read      [1]*kgo.Record
+	topics    [1]string
+	delivered [1]int32
 }
 
 // begin prepares a new Tx for a call.
@@ -107,19 +109,44 @@ func (t *Tx) IsProbe() bool { return t.isProbe }
 // r is one of the handler's records, or a copy with its topic, partition and offset. For any other record,
 // Attempt returns 1.
 func (t *Tx) Attempt(r *kgo.Record) int {
-	if t.failures == nil || r == nil {
+	if t.failures == nil {
 		return 1
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	i, ok := t.indexOf(r)
-	if !ok {
-		i = t.indexByOffset(r)
-	}
+	i := t.find(r)
 	if i < 0 {
 		return 1
 	}
 	return 1 + t.failures[i]
+}
+
+// DeliveryCount returns how many times a share group has delivered r, including this delivery. Call it in place of the
+// method of kgo.Record, which returns 0 in a loop. The loop's own retries are no deliveries: see [Tx.Attempt]. For a
+// record that the group has dropped and the claim log has brought back, the count is the delivery limit plus one.
+//
+// It returns 0 in a consumer group, for a record that a probe has read without a delivery, and if r is neither one of the
+// handler's records nor a copy with its topic, partition and offset.
+func (t *Tx) DeliveryCount(r *kgo.Record) int32 {
+	if t.delivered == nil {
+		return 0
+	}
+	i := t.find(r)
+	if i < 0 {
+		return 0
+	}
+	return t.delivered[i]
+}
+
+// find returns the index of r, or of the record that r is a copy of, or -1.
+func (t *Tx) find(r *kgo.Record) int {
+	if r == nil {
+		return -1
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if i, ok := t.indexOf(r); ok {
+		return i
+	}
+	return t.indexByOffset(r)
 }
 
 // Produce writes r in the transaction. If r cannot be written, nothing of the call is committed, so

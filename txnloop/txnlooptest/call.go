@@ -40,8 +40,8 @@ var ErrNotIdempotent = errors.New("the handler's result changed when the call wa
 // done first, Call returns without waiting for the handler.
 //
 // To check that the handler has postponed a record by d, use errors.Is(err, txnloop.Postpone(d)).
-// Tx.Attempt is always 1, so use Run to test a limit on attempts. A state.Table is empty at each Call;
-// use [NewTable] to fill and inspect it.
+// Tx.Attempt is always 1, so use Run to test a limit on attempts. Tx.DeliveryCount is 0, as in a consumer
+// group. A state.Table is empty at each Call; use [NewTable] to fill and inspect it.
 func Call(ctx context.Context, handle txnloop.Handler, input ...*kgo.Record) (Result, error) {
 	return callAndCommit(ctx, store.New(0, nil), handle, input)
 }

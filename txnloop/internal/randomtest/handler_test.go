@@ -118,6 +118,9 @@ func (c *call) handle(ctx context.Context, r *kgo.Record) error {
 	if attempt := use(c.seen, c.tx.Attempt)(r); attempt < 1 || attempt > try {
 		c.errorf("call %d: Attempt is %d in try %d of %v", c.number, attempt, try, in)
 	}
+	if count := use(c.seen, c.tx.DeliveryCount)(r); (count > 0) != c.kind.share && !c.tx.IsProbe() {
+		c.errorf("call %d: DeliveryCount is %d for %v", c.number, count, in)
+	}
 
 	if earlier := c.overtakenBy(in); c.keepsOrder && len(earlier) > 0 {
 		c.errorf("call %d: %v has overtaken %v", c.number, in, earlier)
