@@ -30,7 +30,7 @@ type billFunc func(context.Context, *shareconsumer.Record) (*kgo.Record, error)
 
 func billOrder(_ context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
 	if len(order.Value) == 0 { // a retry cannot help
-		return &kgo.Record{Topic: "bad-orders", Key: order.Key, Value: order.Value}, nil
+		return order.DeadLetter("bad-orders", errors.New("the order is empty")), nil
 	}
 	return &kgo.Record{Topic: "bills", Key: order.Key, Value: order.Value}, nil
 }
@@ -52,13 +52,14 @@ func runWorker(ctx context.Context, nc *netclient.Client, committer *txnsession.
 		return err
 	}
 
+	finishing, cancel := context.WithCancel(context.WithoutCancel(ctx)) // outlasts ctx, to prepare the finished orders
+	context.AfterFunc(ctx, func() { time.AfterFunc(10*time.Second, cancel) })
 	for ctx.Err() == nil && pool.Err() == nil && orders.Err() == nil {
 		batch, err := orders.Poll(ctx, 500)
-		if len(batch.Records) > 0 { // possible despite an error
-			err = errors.Join(err, handOff(ctx, pool, orders, db, batch.Records, bill))
+		if bills, billed := billAll(ctx, batch.Records, bill); len(billed) > 0 { // possible despite an error
+			err = errors.Join(err, handOff(finishing, pool, orders, db, bills, billed))
 		}
-		hasFailed := err != nil || len(batch.Errs) > 0
-		if hasFailed && ctx.Err() == nil {
+		if hasFailed := err != nil || len(batch.Errs) > 0; hasFailed && ctx.Err() == nil {
 			slog.Warn("retrying", "err", err, "partitions", batch.Errs)
 			batch.Rewind() // skips the orders that are prepared
 			time.Sleep(time.Second)
@@ -67,18 +68,27 @@ func runWorker(ctx context.Context, nc *netclient.Client, committer *txnsession.
 	return errors.Join(pool.Err(), orders.Err())
 }
 
-func handOff(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer.Consumer, db store, batch []*shareconsumer.Record, bill billFunc) error {
-	var bills []*kgo.Record
-	for len(bills) < len(batch) && ctx.Err() == nil { // before the transaction, so its timeout does not limit the work
-		b, err := bill(ctx, batch[len(bills)])
-		if err != nil { // hold the order: after a lost lock, polling again would count as a delivery
-			slog.Warn("unable to bill an order", "err", err)
+func billAll(ctx context.Context, batch []*shareconsumer.Record, bill billFunc) (bills []*kgo.Record, billed []*shareconsumer.Record) {
+	for _, order := range batch { // before the transaction, so its timeout does not limit the work
+		for attempt := 1; ctx.Err() == nil; attempt++ {
+			b, err := bill(ctx, order)
+			if err == nil {
+				bills, billed = append(bills, b), append(billed, order)
+				break
+			}
+			slog.Warn("unable to bill an order", "attempt", attempt, "err", err)
 			time.Sleep(time.Second)
-			continue
+			if attempt == 3 {
+				order.Ack(kgo.AckRelease) // it comes back, and the others continue meanwhile
+				break
+			}
 		}
-		bills = append(bills, b)
 	}
-	txn, err := pool.Prepare(ctx, func(ctx context.Context, session *txnsession.Session) error { // not called if ctx is done
+	return bills, billed
+}
+
+func handOff(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer.Consumer, db store, bills []*kgo.Record, billed []*shareconsumer.Record) error {
+	txn, err := pool.Prepare(ctx, func(ctx context.Context, session *txnsession.Session) error {
 		out, err := producer.For(session)
 		if err != nil {
 			return err
@@ -86,7 +96,7 @@ func handOff(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer.C
 		for _, b := range bills {
 			out.Produce(ctx, b, nil) // Prepare reports a failure
 		}
-		return orders.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch...)...)
+		return orders.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(billed...)...)
 	})
 	if err != nil {
 		return err
@@ -170,9 +180,13 @@ func (dir store) remove(txn txnsession.PreparedTxn) error {
 func main() {
 	brokers := flag.String("brokers", "localhost:9092", "the seed brokers, separated by commas")
 	dir := flag.String("store", ".", "the directory that all processes share")
-	name := flag.String("name", "biller", "this worker's own name, which it keeps across restarts")
+	name := flag.String("name", "", "this worker's own name, which it keeps across restarts (required)")
 	isCommitter := flag.Bool("committer", false, "be the committer instead of a worker")
 	flag.Parse()
+	if *name == "" && !*isCommitter {
+		flag.Usage()
+		os.Exit(2)
+	}
 	err := func() error {
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 		defer stop()

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -18,31 +17,20 @@ import (
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
-// The next two functions are the code of docs/recipes/share-dead-letters.md.
+// The next function is the code of docs/recipes/share-dead-letters.md.
 
 func billOrDeadLetter(ctx context.Context, r *shareconsumer.Record) (*kgo.Record, error) {
 	var o order
 	if err := json.Unmarshal(r.Value, &o); err != nil {
-		return deadLetter(r, err), nil
+		return r.DeadLetter("bad-orders", err), nil
 	}
 	receipt, err := payments.Charge(ctx, o)
 	if errors.Is(err, errDeclined) { // the payment service will never accept this order
-		return deadLetter(r, err), nil
+		return r.DeadLetter("bad-orders", err), nil
 	} else if err != nil {
 		return nil, err // the order is not at fault, so the worker retries it
 	}
 	return &kgo.Record{Topic: "bills", Key: r.Key, Value: receipt}, nil
-}
-
-func deadLetter(r *shareconsumer.Record, cause error) *kgo.Record {
-	origin := []kgo.RecordHeader{ // as in a loop's dead letters
-		{Key: "__connect.errors.topic", Value: []byte(r.Topic)},
-		{Key: "__connect.errors.partition", Value: fmt.Append(nil, r.Partition)},
-		{Key: "__connect.errors.offset", Value: fmt.Append(nil, r.Offset)},
-		{Key: "__connect.errors.exception.message", Value: []byte(cause.Error())},
-		{Key: "__ktxn.errors.group", Value: []byte("shared-billing")},
-	}
-	return &kgo.Record{Topic: "bad-orders", Key: r.Key, Value: r.Value, Headers: slices.Concat(r.Headers, origin)}
 }
 
 type order struct{ Count, Price int }
@@ -79,7 +67,7 @@ func TestPaymentOutageDeadLettersOnlyBadOrders(t *testing.T) {
 }
 
 // docs/recipes/share-worker.md advises returning a dead letter instead of an error.
-func TestWorkerPassesABadOrderOnlyIfItGetsADeadLetter(t *testing.T) {
+func TestBadOrderDelaysNoOtherForLongAndEndsOnlyWithADeadLetter(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		e.Write("", "tea")
 		require.NoError(t, run(e.Within(time.Minute), e.Client, "biller", func(ctx context.Context, r *shareconsumer.Record) (*kgo.Record, error) {
@@ -88,7 +76,7 @@ func TestWorkerPassesABadOrderOnlyIfItGetsADeadLetter(t *testing.T) {
 			}
 			return billOrder(ctx, r)
 		}))
-		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"tea"}, nil)...)
+		e.RequireCommitted("bills", "tea")
 		e.RequireCommitted("bad-orders", bubble.IfFollowed(isFollowed, []string{""}, nil)...)
 	})
 }

@@ -25,7 +25,7 @@ type billFunc func(context.Context, *shareconsumer.Record) (*kgo.Record, error)
 
 func billOrder(_ context.Context, order *shareconsumer.Record) (*kgo.Record, error) {
 	if len(order.Value) == 0 { // a retry cannot help
-		return &kgo.Record{Topic: "bad-orders", Key: order.Key, Value: order.Value}, nil
+		return order.DeadLetter("bad-orders", errors.New("the order is empty")), nil
 	}
 	return &kgo.Record{Topic: "bills", Key: order.Key, Value: order.Value}, nil
 }
@@ -46,9 +46,12 @@ func run(ctx context.Context, nc *netclient.Client, name string, bill billFunc) 
 		return err
 	}
 
+	finishing, cancel := context.WithCancel(context.WithoutCancel(ctx)) // outlasts ctx, to commit the finished orders
+	context.AfterFunc(ctx, func() { time.AfterFunc(10*time.Second, cancel) })
 	for ctx.Err() == nil && pool.Err() == nil && orders.Err() == nil {
 		batch, pollErr := orders.Poll(ctx, 100) // the batch may have records despite an error
-		err := errors.Join(pollErr, billBatch(ctx, pool, orders, batch.Records, bill))
+		bills, billed := billAll(ctx, batch.Records, bill)
+		err := errors.Join(pollErr, commit(finishing, pool, orders, bills, billed))
 		hasFailed := err != nil || len(batch.Errs) > 0
 		if hasFailed && ctx.Err() == nil {
 			slog.Warn("retrying", "err", err, "partitions", batch.Errs)
@@ -59,18 +62,27 @@ func run(ctx context.Context, nc *netclient.Client, name string, bill billFunc) 
 	return errors.Join(pool.Err(), orders.Err())
 }
 
-func billBatch(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer.Consumer, batch []*shareconsumer.Record, bill billFunc) error {
-	var bills []*kgo.Record
-	for len(bills) < len(batch) && ctx.Err() == nil { // before the transaction, so its timeout does not limit the work
-		b, err := bill(ctx, batch[len(bills)])
-		if err != nil { // hold the order: after a lost lock, polling again would count as a delivery
-			slog.Warn("unable to bill an order", "err", err)
+func billAll(ctx context.Context, batch []*shareconsumer.Record, bill billFunc) (bills []*kgo.Record, billed []*shareconsumer.Record) {
+	for _, order := range batch { // before the transaction, so its timeout does not limit the work
+		for attempt := 1; ctx.Err() == nil; attempt++ {
+			b, err := bill(ctx, order)
+			if err == nil {
+				bills, billed = append(bills, b), append(billed, order)
+				break
+			}
+			slog.Warn("unable to bill an order", "attempt", attempt, "err", err)
 			time.Sleep(time.Second)
-			continue
+			if attempt == 3 {
+				order.Ack(kgo.AckRelease) // it comes back, and the others continue meanwhile
+				break
+			}
 		}
-		bills = append(bills, b)
 	}
-	return pool.Do(ctx, func(ctx context.Context, session *txnsession.Session) error { // not called if ctx is done
+	return bills, billed
+}
+
+func commit(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer.Consumer, bills []*kgo.Record, billed []*shareconsumer.Record) error {
+	return pool.Do(ctx, func(ctx context.Context, session *txnsession.Session) error {
 		out, err := producer.For(session, kgo.RecordDeliveryTimeout(10*time.Second)) // fails before the locks expire
 		if err != nil {
 			return err
@@ -78,14 +90,18 @@ func billBatch(ctx context.Context, pool *txnsession.Pool, orders *shareconsumer
 		for _, b := range bills {
 			out.Produce(ctx, b, nil) // Do reports a failure
 		}
-		return orders.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(batch...)...)
+		return orders.AcknowledgeTransactionally(ctx, session, shareconsumer.Accept(billed...)...)
 	})
 }
 
 func main() {
 	brokers := flag.String("brokers", "localhost:9092", "the seed brokers, separated by commas")
-	name := flag.String("name", "biller", "this worker's own name, which it keeps across restarts")
+	name := flag.String("name", "", "this worker's own name, which it keeps across restarts (required)")
 	flag.Parse()
+	if *name == "" {
+		flag.Usage()
+		os.Exit(2)
+	}
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	nc, err := netclient.New(kgo.SeedBrokers(strings.Split(*brokers, ",")...))
 	if err == nil {
