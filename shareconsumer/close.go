@@ -28,6 +28,7 @@ const closeGrace = 100 * time.Millisecond
 // close implements [Consumer.Close].
 func (pr *protocol) close(ctx context.Context) error {
 	const op = "close"
+	isShutdown := ctx.Err() != nil
 	ctx, cancel := wait.CloseContext(ctx)
 	defer cancel()
 	pr.mu.Lock()
@@ -57,7 +58,7 @@ func (pr *protocol) close(ctx context.Context) error {
 	defer stop()
 
 	ended := make(chan error, 1)
-	go func() { ended <- pr.leaveAll(ctx) }() // it may block on OnAcks and hooks
+	go func() { ended <- pr.leaveAll(ctx, isShutdown) }() // it may block on OnAcks and hooks
 	var err error
 	select {
 	case err = <-ended:
@@ -76,11 +77,11 @@ func (pr *protocol) close(ctx context.Context) error {
 }
 
 // leaveAll sends the last acknowledgements, closes the share sessions, leaves the group, and
-// waits for the consumer's goroutines.
-func (pr *protocol) leaveAll(ctx context.Context) error {
+// waits for the consumer's goroutines. isShutdown means that Close was called with a context that was done.
+func (pr *protocol) leaveAll(ctx context.Context, isShutdown bool) error {
 	pr.mu.Lock()
 	pr.phase = max(pr.phase, phaseLeaving)
-	pr.fates.closing()
+	pr.fates.closing(isShutdown)
 	pr.unbuffer(func(*lockedRecord) bool { return true })
 	pr.txns.dropWithheld()
 	for _, n := range pr.nodes {

@@ -85,6 +85,13 @@ func (p *program) commit() { require.NoError(p, p.s.Commit(p.Ctx())) }
 func (p *program) abort()  { require.NoError(p, p.s.Abort(p.Ctx())) }
 func (p *program) close()  { require.NoError(p, p.c.Close(p.Ctx())) }
 
+// shutDown closes the consumer with a context that is done, as after SIGTERM.
+func (p *program) shutDown() {
+	ctx, cancel := context.WithCancel(p.Ctx())
+	cancel()
+	require.NoError(p, p.c.Close(ctx))
+}
+
 // work lets time pass without a call. The program must be in a synctest bubble.
 func (*program) work(d time.Duration) {
 	time.Sleep(d) // the bubble's clock
@@ -187,6 +194,22 @@ func TestUnacknowledgedRecordIsReported(t *testing.T) {
 		"Close after no acknowledgement at all": func(p *program) {
 			p.receive()
 			p.close()
+			p.logged(saysLeftAtClose)
+		},
+		"not if a shutdown interrupts the first batch": func(p *program) {
+			p.receive()
+			p.shutDown()
+			p.logged()
+		},
+		"a shutdown after a further Poll without any acknowledgement": func(p *program) {
+			p.receive()
+			p.pollInVain(time.Second)
+			p.shutDown()
+			p.logged(saysLeftAtClose)
+		},
+		"a shutdown with ImplicitAcks": func(p *program) {
+			p.receive(shareconsumer.ImplicitAcks())
+			p.shutDown()
 			p.logged(saysLeftAtClose)
 		},
 		"not if Close interrupts a job from an earlier Poll": func(p *program) {
