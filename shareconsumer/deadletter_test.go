@@ -77,7 +77,7 @@ func TestPollPassesOverOnlyTheReplaysOfOtherGroups(t *testing.T) {
 		own.Records[0].Ack(kgo.AckAccept)
 		k.flush(c)
 		require.Len(k, k.said.Lines("replayed_for=other"), 1)
-		k.beginsAt(c, 4)
+		k.beginsAt(c, 3)
 	})
 }
 
