@@ -43,7 +43,8 @@ func TestReleasedTwinKeepsARewindAboveItsMark(t *testing.T) {
 		k.commitOffset(0, 20)
 		k.insertRow(k.group, k.in, 7, -6021399817874268867)
 		k.insertRow(k.group, k.in, 7, 6021399817874268866)
-		k.processNew(5, txnloop.Concurrency(4))
+		k.processNew(1, txnloop.Concurrency(4)) // offset 20 must be committed first, since a database loses its latest commits
+		k.processNew(4, txnloop.Concurrency(4))
 
 		k.loseFrom(21)
 		k.produce(1)
