@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/share/claimlog"
+	"github.com/ktxn/ktxn/internal/share/locksize"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
@@ -45,8 +46,16 @@ func (pr *inside) SetUpGroup(ctx context.Context) error { return (*protocol)(pr)
 // KeepFrom sets the delivery count from which Poll returns a record even if its lock is lost.
 func (pr *inside) KeepFrom(deliveryCount int64) { (*protocol)(pr).keepFrom(deliveryCount) }
 
-// LimitLocks makes each broker lock at most n records per fetch. Zero removes the limit.
-func (pr *inside) LimitLocks(n int) { (*protocol)(pr).limitLocks(n) }
+// LimitLocks sets what the next fetches may lock.
+func (pr *inside) LimitLocks(limit locksize.Limit) { (*protocol)(pr).limitLocks(limit) }
+
+// Supply reports whether the next Poll would return records without a fetch, and whether the member has lately competed
+// with others for a partition's window.
+func (pr *inside) Supply() (hasBuffered, isCrowded bool) {
+	pr.mu.Lock()
+	defer pr.mu.Unlock()
+	return pr.buffer.len() > 0, (*protocol)(pr).isCrowded()
+}
 
 // SkipPartitions replaces the partitions that fetches leave out.
 func (pr *inside) SkipPartitions(ps []topicPartition) { (*protocol)(pr).skipPartitions(ps) }
@@ -61,6 +70,9 @@ func (pr *inside) Collect(ctx context.Context, limit int) Batch {
 
 // StandBy releases the untouched records that no poll has returned, until the next poll.
 func (pr *inside) StandBy() { (*protocol)(pr).standBy() }
+
+// HasHelpers reports whether another member could take released records, and the delivery limit allows a release.
+func (pr *inside) HasHelpers(ctx context.Context) bool { return (*protocol)(pr).hasHelpers(ctx) }
 
 // Drain stops fetching for good, and returns the records that are fetched or on their way.
 func (pr *inside) Drain(ctx context.Context) []*Record { return (*protocol)(pr).drain(ctx) }

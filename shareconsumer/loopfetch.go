@@ -2,19 +2,17 @@ package shareconsumer
 
 import (
 	"context"
-	"math"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/share/locksize"
 )
 
-// limitLocks makes each broker lock at most n records per fetch, and turns off fetching ahead. Zero
-// removes the limit.
-func (pr *protocol) limitLocks(n int) {
+// limitLocks sets what the next fetches of a loop or sink may lock.
+func (pr *protocol) limitLocks(limit locksize.Limit) {
 	pr.mu.Lock()
 	defer pr.mu.Unlock()
-	pr.pace.lockLimit = int32(min(n, math.MaxInt32))
-	for _, node := range pr.nodes {
-		node.refetches = 0
-	}
+	pr.pace.ownersLimit = limit
+	pr.forgetRefetches()
 }
 
 // skipPartitions leaves partitions out of the next fetches. Unlike pausing a topic, it releases nothing.
@@ -31,33 +29,6 @@ func (pr *protocol) skipPartitions(partitions []topicPartition) {
 }
 
 func (p *sharePartition) isSkipped() bool { return p.node.proto.skippedPartitions[p.name()] }
-
-// awaitsClaimLog reports whether fetches wait for a read of the claim log. Redelivered records stay out
-// of the buffer until then, so a poll for one record would keep fetching, and lock them all. mu is held.
-func (pr *protocol) awaitsClaimLog() bool {
-	return pr.cfg.isSource && pr.txns.hasNewInDoubt()
-}
-
-// refetchesPerDoubling is how many fetches of one poll may return early without a record, before their
-// limit doubles. A large aborted transaction would otherwise take one request per record.
-const refetchesPerDoubling = 8
-
-// nextFetchSize counts a fetch, and returns its record limit. mu is held.
-func (n *node) nextFetchSize(now time.Time) int32 {
-	p := &n.proto.pace
-	if p.lockLimit == 0 {
-		return p.limit
-	}
-	isRefetch := now.Sub(n.fetchedAt) < n.proto.cfg.maxWait/2
-	if isRefetch {
-		n.refetches++
-	} else {
-		n.refetches = 0
-	}
-	n.fetchedAt = now
-	doublings := min(n.refetches/refetchesPerDoubling, 31)
-	return int32(min(int64(p.limit), int64(p.lockLimit)<<doublings))
-}
 
 // fetchAvailable starts fetches that do not wait for new records.
 func (pr *protocol) fetchAvailable() {
@@ -97,7 +68,7 @@ func (pr *protocol) collect(ctx context.Context, limit int) Batch {
 // than began, and for the claim log. mu is held.
 func (pr *protocol) expectedUntil(began time.Time) time.Time {
 	var left time.Duration
-	if pr.awaitsClaimLog() {
+	if pr.txns.hasNewInDoubt() {
 		left = collectTimeout
 	}
 	for _, n := range pr.nodes {

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
-	"github.com/ktxn/ktxn/internal/loop/member"
+	"github.com/ktxn/ktxn/internal/recordsize"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 )
 
@@ -78,7 +78,7 @@ func detach(recs []*kgo.Record) []*kgo.Record {
 // countFitting returns how many of the first records fit in some bytes, but at least one.
 func countFitting(recs []*kgo.Record, bytes int) int {
 	for i, r := range recs {
-		bytes -= int(member.SizeOf(r))
+		bytes -= int(recordsize.Of(r))
 		if bytes < 0 {
 			return max(1, i)
 		}

@@ -61,7 +61,9 @@ func (handle each) call(ctx context.Context, tx *Tx, records []*kgo.Record) erro
 	limit := tx.takeTimeLimit() // 0 if this handler is wrapped in another
 	for i, r := range records {
 		mayEnd := i > 0 && limit > 0
-		if mayEnd && (time.Since(began) > limit || ctx.Err() != nil || tx.hasWrittenEnough()) {
+		mustEnd := mayEnd && (time.Since(began) > limit || ctx.Err() != nil || tx.hasWrittenEnough())
+		isTakenBack := !mustEnd && limit > 0 && !tx.tail.Begin(i)
+		if mustEnd || isTakenBack {
 			tx.leave(len(records) - i)
 			break
 		}

@@ -40,6 +40,7 @@ func (a *application[R]) NewInvocation(call member.Call[R]) member.Invocation[R]
 		group:     a.group,
 		outputs:   &a.l.outputs,
 		writes:    call.Writes,
+		tail:      call.Tail,
 	}}
 	tx := &inv.tx
 	read := slices.Grow(tx.one.read[:0], len(call.Records))

@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/loopcall"
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/store"
+	"github.com/ktxn/ktxn/internal/recordsize"
 	"github.com/ktxn/ktxn/internal/txn/writer"
 	"github.com/ktxn/ktxn/txnloop/internal/group"
 	"github.com/ktxn/ktxn/txnsession"
@@ -41,6 +42,8 @@ type Tx struct {
 	loop      *loopcall.Loop // the Run as a linked handler sees it; nil in txnlooptest
 	group     *group.Source  // the member's consumer group; nil in a share group, and without a loop
 	outputs   *outputTopics  // the loop's checks of output topics; nil without a loop
+
+	tail *member.Tail // lets the member take back the records that Each has not reached; nil without a loop
 
 	one oneRecord // the memory of read, topics and delivered in a call of one record
 
@@ -211,7 +214,7 @@ func (t *Tx) hold(ctx context.Context, r *kgo.Record, promise func(*kgo.Record, 
 		t.held = make([]member.Output, 0, len(t.read))
 	}
 	t.held = append(t.held, member.Output{Record: snapshot, Promise: promiseFor(r, promise, supplied)})
-	t.heldBytes += int64(member.SizeOf(r))
+	t.heldBytes += int64(recordsize.Of(r))
 	mustWrite := t.txn != nil && t.heldBytes > t.maxHeld
 	return mustWrite || t.room.isShort(t.heldBytes), nil
 }
@@ -223,7 +226,7 @@ func (t *Tx) admit(r *kgo.Record) error {
 		return ErrTxDone
 	case r == nil:
 		return t.misused(errors.New("the record given to Produce is nil"))
-	case t.txn == nil && (t.isTooLarge || t.heldBytes+int64(member.SizeOf(r)) > t.maxHeld):
+	case t.txn == nil && (t.isTooLarge || t.heldBytes+int64(recordsize.Of(r)) > t.maxHeld):
 		t.isTooLarge = true
 		return errTooLarge
 	case t.room.pending != nil && errors.Is(context.Cause(t.ctx), member.ErrUndone): // the room will never be granted

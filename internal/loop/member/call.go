@@ -31,6 +31,7 @@ type call struct {
 	produced atomic.Int64
 	// writes has what the call has written to the table. It is nil without a table.
 	writes *store.Writes
+	tail   Tail
 }
 
 // ErrUndone is the cause with which the scheduler cancels a call.
@@ -81,6 +82,7 @@ func (m *Member[R]) runCall(contexts callContexts, sc *scheduler.Call[R], c *cal
 		Produced:    &c.produced,
 		RequestRoom: func(bytes int64) <-chan struct{} { return m.requestRoom(sc, c, bytes) },
 		Writes:      c.writes,
+		Tail:        &c.tail,
 	})
 	protect(inv.Run, m.cfg.Application.Panicked, func(err error) {
 		result, output := inv.Finish(err)
@@ -149,3 +151,6 @@ func (m *Member[R]) discardOutput(c *call) {
 	defer m.promiseMu.Unlock()
 	Discard(c.takeOutput())
 }
+
+// CallOverhead is about how much memory a call takes from its return until its commit, besides its records.
+const CallOverhead = 500

@@ -51,6 +51,8 @@ func (m *Member[R]) dispatch(a scheduler.Action) {
 	case scheduler.Surrender[R]:
 		// This releases the records of a stuck call. Unlike Release, it is not an operation, so no Done event follows.
 		m.work.Go(func() { m.surrender(a.Records) })
+	case scheduler.FindHelpers:
+		m.work.Go(m.findHelpers)
 	case scheduler.Peek[R]:
 		m.work.Go(func() { m.post(m.locks.Peek(m.cfg.Contexts.Run, a.Behind)) })
 	case scheduler.Stopping:

@@ -121,6 +121,20 @@ func (m *Member[R]) surrender(recs []R) {
 	m.locks.Release(ctx, released)
 }
 
+// findHelpers carries out [scheduler.FindHelpers].
+func (m *Member[R]) findHelpers() {
+	m.post(scheduler.HelpersFound[R]{
+		HasHelpers: m.locks.HasHelpers(m.cfg.Contexts.Run),
+		EndAfterCurrent: func(sc *scheduler.Call[R]) (int, bool) {
+			c := m.calls.of(sc)
+			if c == nil { // the scheduler has started it in this step
+				return 0, false
+			}
+			return c.tail.close()
+		},
+	})
+}
+
 // Postponements returns a snapshot of the postponed records. It waits for no I/O.
 func (m *Member[R]) Postponements() scheduler.Postponements {
 	m.mu.Lock()

@@ -21,6 +21,7 @@ func (m *Member[R]) newInvocation(call Call[R]) Invocation[R] {
 		return m.cfg.Application.NewInvocation(call)
 	}
 	call.Records = slices.DeleteFunc(slices.Clone(call.Records), isForOther)
+	call.Tail = nil
 	p := &passOver[R]{call: call.Call, own: call.Records}
 	if len(p.own) > 0 {
 		p.app = m.cfg.Application.NewInvocation(call)

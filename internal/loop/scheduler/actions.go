@@ -19,8 +19,8 @@ type Fetch struct {
 	Parts PartLimit
 	// AllowsLargeResponses gives a consumer group's source more memory, because no records wait in the member.
 	AllowsLargeResponses bool
-	// Locks, if set, is how many records each broker of a share group may lock, even if that splits a
-	// batch. The source then does not fetch ahead.
+	// Locks is how many records a share group's member can finish soon. The source may lock more than Records, for the
+	// next fetches.
 	Locks int
 	// OneFirst locks one record, and further ones only if its [Delivery] is Early.
 	OneFirst bool
@@ -156,6 +156,9 @@ type Release[R comparable] struct {
 // ReleaseUnpolled makes a share group's source release the [Record.Untouched] records that no Fetch has
 // returned, including those that arrive before the next Fetch. No event follows.
 type ReleaseUnpolled struct{ isAction }
+
+// FindHelpers asks whether other members of a share group could run the member's records, and is followed by [HelpersFound].
+type FindHelpers struct{ isAction }
 
 // Surrender lets other members of a share group have the records of a call that does not return.
 type Surrender[R comparable] struct {

@@ -129,8 +129,8 @@ func (s *Scheduler[R]) batchSize() int {
 	switch {
 	case s.cfg.BatchWait == 0:
 		return 0
-	case s.fetchSize.hasSlowCalls():
-		return min(s.fetchSize.records, s.cfg.MaxRecords)
+	case s.lockSize.Longest() >= SlowCall:
+		return min(s.lockSize.Records(), s.cfg.MaxRecords)
 	}
 	return s.cfg.MaxRecords
 }

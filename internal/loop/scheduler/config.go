@@ -63,7 +63,8 @@ type Config[R comparable] struct {
 
 	// MaxPending, if set, limits the records of a transaction.
 	MaxPending int
-	// CommitRecords, if set, is the number of processed records that triggers a commit.
+	// CommitRecords, if set, is the number of processed records that triggers a commit, unless the source holds more: see
+	// [Fetched.HasLocked].
 	CommitRecords int
 	// CommitWhenIdle commits before Result.CommitBy if no records are waiting, or if a call is slow.
 	CommitWhenIdle bool

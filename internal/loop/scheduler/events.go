@@ -98,6 +98,10 @@ type Fetched[R comparable] struct {
 	Batches []Batch[R]
 	// More is true if the next fetch will probably return records immediately.
 	More bool
+	// HasLocked is true if a share group's source holds more records, which are locked already.
+	HasLocked bool
+	// IsCrowded is true if the member and others have lately filled much of a share partition's window.
+	IsCrowded bool
 	// Turnover means that every partition of a consumer group has had a chance to be fetched since the last Turnover.
 	// The source has returned all records that it held then and, if its responses are full, a part of each backlog.
 	Turnover bool
@@ -188,6 +192,16 @@ type LocksLeft struct {
 	isEvent
 
 	Least time.Duration
+}
+
+// HelpersFound follows [FindHelpers].
+type HelpersFound[R comparable] struct {
+	isEvent
+
+	HasHelpers bool
+	// EndAfterCurrent makes a running call leave the records that it has not begun, and returns how many it has begun.
+	// ok is false if the call cannot do that.
+	EndAfterCurrent func(*Call[R]) (begun int, ok bool)
 }
 
 // Peeked is the result of a [Peek]. Record is the zero value if there is none.

@@ -9,6 +9,8 @@ type fetchState struct {
 	startedAt    time.Time     // when the latest fetch began
 	skipped      []PartitionID // the Skip of the latest fetch
 	hasMore      bool          // the last fetch left records behind in the source
+	hasLocked    bool          // the last fetch had [Fetched.HasLocked]
+	isCrowded    bool          // the last fetch had [Fetched.IsCrowded]
 
 	backoff throttle // delays the next fetch after a failure
 	err     error    // why the last fetch failed; nil if it succeeded
@@ -25,6 +27,11 @@ func (f *fetchState) begin(fetch Fetch, now time.Time) {
 }
 
 func (f *fetchState) noteCanceled() { f.isCancelable = false }
+
+func (f *fetchState) noteSupply(hasLocked, isCrowded bool) {
+	f.hasLocked = hasLocked
+	f.isCrowded = isCrowded
+}
 
 func (f *fetchState) end(hasMore bool) {
 	f.isRunning = false
@@ -50,6 +57,7 @@ func (f *fetchState) age(now time.Time) time.Duration {
 // fetched takes the records of a fetch, and backs off if it has failed.
 func (s *Scheduler[R]) fetched(e Fetched[R]) {
 	s.fetch.end(e.More)
+	s.fetch.noteSupply(e.HasLocked, e.IsCrowded)
 	if !e.More && len(s.calls.running) == 0 {
 		s.pending.setIdleAt(s.clock.now) // the commit need not wait for announced records any longer
 	}

@@ -30,7 +30,7 @@ func (rl *releases[R]) end() { rl.inProgress = nil }
 func (s *Scheduler[R]) HasQueued() bool { return s.queued > 0 }
 
 // checkLocks keeps records locked during their retries. Short of a shutdown, it releases a record only
-// if its lock is about to expire because it cannot be renewed. For pauses, see releaseIfPaused.
+// if its lock is about to expire because it cannot be renewed. For pauses and slow calls, see releaseIfPaused and [surplus].
 //
 // KIP-1302 releases a record at each failure instead. If the database is down for two seconds, the
 // record then fails, is redelivered and fails again until it reaches the delivery limit, and the group
@@ -75,6 +75,11 @@ func (s *Scheduler[R]) releaseIfPaused() {
 		s.pause.noteUnpolledReleased()
 		s.emit(ReleaseUnpolled{})
 	}
+	s.releaseUntouched()
+}
+
+// releaseUntouched adds the queued records that are [Record.Untouched] to the next Release.
+func (s *Scheduler[R]) releaseUntouched() {
 	for _, p := range s.partitions {
 		for r := p.head; r != nil; r = r.next {
 			if r.state == queued && r.Untouched {

@@ -100,13 +100,31 @@ func (s *Scheduler[R]) isCommitDue() bool {
 	if !s.pending.isScheduled() {
 		return false
 	}
-	hasEnoughRecords := s.cfg.CommitRecords > 0 && s.pending.records >= s.cfg.CommitRecords
-	isFull := hasEnoughRecords || s.pending.bytes > s.fullBytes()
+	isFull := s.hasEnoughRecords() || s.pending.bytes > s.fullBytes()
 	isDrainWaiting := s.shutdown.isActive || s.rebalance.isWaiting()
 	if isFull || isDrainWaiting {
 		return true
 	}
 	return s.clock.dueOrWake(s.pending.commitAt) && s.spacingAllowsCommit()
+}
+
+// maxExtendedBytes is the size up to which a transaction takes more than [Config.CommitRecords].
+const maxExtendedBytes = 16 << 20
+
+// hasEnoughRecords reports whether a share group's transaction is due by the number of its records. An early commit makes
+// room in the broker's window. But the records that the source has locked take room too, and a commit would only delay them.
+//
+// In a crowded partition, any number is enough. Four sinks that each waited with 500 records for more would all wait for
+// their commit interval.
+func (s *Scheduler[R]) hasEnoughRecords() bool {
+	isEnough := s.pending.records >= s.cfg.CommitRecords || s.fetch.isCrowded && !s.cfg.CommitWhenIdle
+	if s.cfg.CommitRecords == 0 || !isEnough {
+		return false
+	}
+	hasMostRecords := s.cfg.MaxPending > 0 && s.pending.records >= s.cfg.MaxPending
+	hasMoreLocked := s.fetch.hasLocked || s.hasFresh(1) || len(s.calls.running) > 0
+	mayExtend := hasMoreLocked && s.cfg.isSerial() && s.pending.bytes < maxExtendedBytes
+	return hasMostRecords || !mayExtend
 }
 
 // fullBytes is the size at which a transaction is committed early. Larger ones spread the round trips

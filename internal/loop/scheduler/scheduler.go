@@ -1,6 +1,10 @@
 package scheduler
 
-import "time"
+import (
+	"time"
+
+	"github.com/ktxn/ktxn/internal/share/locksize"
+)
 
 // Scheduler is the state of one group member. It is not safe for concurrent use.
 type Scheduler[R comparable] struct {
@@ -25,10 +29,11 @@ type Scheduler[R comparable] struct {
 	quota      quota[R]
 
 	// These parts decide which records a share group locks and releases.
-	fetchSize  fetchSize
+	lockSize   locksize.Pace
 	skips      skips
 	deliveries deliveries[R]
 	releases   releases[R]
+	surplus    surplus
 
 	// These parts decide which call runs next.
 	calls      calls[R]
@@ -111,6 +116,9 @@ func (s *Scheduler[R]) advanceClocks(now time.Time) {
 		couldStartCall := len(s.calls.running) < s.cfg.Concurrency
 		s.evidence.advance(now.Sub(s.clock.now), couldStartCall)
 	}
+	if !isFirstEvent && s.isHeldUpByCalls() {
+		s.surplus.advance(now.Sub(s.clock.now))
+	}
 	s.clock.advance(now)
 }
 
@@ -153,6 +161,8 @@ func (s *Scheduler[R]) apply(e Event) {
 	case Peeked[R]:
 		s.peek.end(e.Record, e.Offset)
 		s.dropForbiddenPeek()
+	case HelpersFound[R]:
+		s.helpersFound(e)
 	case Failed:
 		s.report(e.Failure)
 	case Pause:

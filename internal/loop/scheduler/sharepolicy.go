@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// sharePolicy is the policy of a share group. It locks only what the member can run soon: see [fetchSize], [skips] and
+// sharePolicy is the policy of a share group. It locks only what the member can run soon: see fetchsize.go, [skips] and
 // [deliveries].
 type sharePolicy[R comparable] struct{ s *Scheduler[R] }
 
@@ -68,6 +68,7 @@ func (sp sharePolicy[R]) placeFetched(e Fetched[R]) {
 	if len(e.Batches) > 0 {
 		s.spares.invalidate()
 		s.extraFetch.end()
+		s.noteLocked()
 	}
 }
 
@@ -79,9 +80,10 @@ func (sp sharePolicy[R]) supplyCalls() {
 	s.releaseIfPaused()
 }
 
-// A share group has neither arrivals nor quotas.
+func (sp sharePolicy[R]) resupplyCalls() { sp.s.watchSurplus() }
 
-func (sharePolicy[R]) resupplyCalls()                      {}
+// A share group has no quotas.
+
 func (sharePolicy[R]) redivideBuffer()                     {}
 func (sharePolicy[R]) limitFailingPartition(*partition[R]) {}
 

@@ -1,6 +1,10 @@
 package scheduler
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/ktxn/ktxn/internal/share/locksize"
+)
 
 // skips keeps a share group's failing partitions from stopping the fetches of the others (rule 10).
 //
@@ -25,8 +29,8 @@ const (
 	// only the partitions that have fewer than manyFailing failing records.
 	maxQueuedLocks = 500
 	// manyFailing is the number of failing records from which a partition counts as failing as a whole, rather than
-	// as having a few poison records. A member's first fetch is large enough to reach this number.
-	manyFailing = firstFetch
+	// as having a few poison records. A member whose first call fails fetches enough to reach this number.
+	manyFailing = locksize.Sample
 	// maxLocks is the number of waiting records at which the member stops fetching even the partitions that have
 	// fewer than manyFailing failing records.
 	maxLocks = 10_000

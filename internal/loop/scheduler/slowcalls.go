@@ -32,6 +32,12 @@ const (
 
 func (sc *slowCalls) reset() { *sc = slowCalls{} }
 
+// timing is how long some records have taken.
+type timing struct {
+	records int
+	took    time.Duration
+}
+
 // note learns from a call how long slow calls take, and whether short calls are any quicker.
 func (sc *slowCalls) note(now time.Time, call timing, isShort, wasUndone bool) {
 	took := call.took

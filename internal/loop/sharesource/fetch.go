@@ -10,17 +10,19 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/coordinator"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/share/groupconfig"
+	"github.com/ktxn/ktxn/internal/share/locksize"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
 
 // fetch polls without locking more records than the scheduler allows.
 func (s *Source) fetch(ctx context.Context, f scheduler.Fetch) (shareconsumer.Batch, error) {
 	inside := door.Of(s.consumer)
-	locks := f.Locks
+	limitLocks := func(records int) { inside.LimitLocks(locksize.Limit{Records: records, Bytes: f.Bytes}) }
 	if f.OneFirst {
-		locks = 1
+		limitLocks(1)
+	} else {
+		limitLocks(f.Locks)
 	}
-	inside.LimitLocks(locks)
 	inside.SkipPartitions(partitionsOf(f.Skip))
 	b, err := s.consumer.Poll(ctx, f.Records)
 	add := func(more shareconsumer.Batch) {
@@ -30,14 +32,14 @@ func (s *Source) fetch(ctx context.Context, f scheduler.Fetch) (shareconsumer.Ba
 	rest := f.Records - len(b.Records)
 	wantsRest := f.OneFirst && len(b.Records) > 0 && rest > 0
 	if wantsRest && !s.hasNearLimit(ctx, b.Records) && ctx.Err() == nil {
-		inside.LimitLocks(rest)
+		limitLocks(rest)
 		inside.FetchAvailable()
 		add(inside.Collect(ctx, rest))
 	}
 	if s.hasNearLimit(ctx, b.Records) {
 		// If one of them kills the process, another broker's record would lose a delivery in the buffer,
 		// and again after each restart. The scheduler can only order the records that it has.
-		inside.LimitLocks(1)
+		limitLocks(1)
 		add(inside.Collect(ctx, math.MaxInt))
 	}
 	return b, err

@@ -80,6 +80,9 @@ func (s *Source) Release(ctx context.Context, recs []scheduler.Rejection[*Record
 // ReleaseUnpolled carries out [scheduler.ReleaseUnpolled].
 func (s *Source) ReleaseUnpolled() { door.Of(s.consumer).StandBy() }
 
+// HasHelpers reports whether other members could run the records that this one releases.
+func (s *Source) HasHelpers(ctx context.Context) bool { return door.Of(s.consumer).HasHelpers(ctx) }
+
 // Finished returns those of recs that the claim log lists as done.
 func (s *Source) Finished(ctx context.Context, recs []*Record) []*Record {
 	return door.Of(s.consumer).Finished(ctx, recs)

@@ -14,6 +14,7 @@ import (
 	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
 	"github.com/ktxn/ktxn/internal/loop/sources"
+	"github.com/ktxn/ktxn/internal/recordsize"
 	"github.com/ktxn/ktxn/internal/share/groupconfig"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -107,7 +108,8 @@ func (s *Source) Poll(ctx context.Context, f scheduler.Fetch) (scheduler.Fetched
 	batches = append(batches, s.takeDropped()...)
 	// A fetch that finds nothing delays the acknowledgements behind it, so only a full poll counts.
 	isFull := len(polled.Records) >= f.Records
-	return scheduler.Fetched[*Record]{Batches: batches, More: isFull}, err
+	hasLocked, isCrowded := door.Of(s.consumer).Supply()
+	return scheduler.Fetched[*Record]{Batches: batches, More: isFull || hasLocked, HasLocked: hasLocked, IsCrowded: isCrowded}, err
 }
 
 // byDelivery splits polled records into batches, each of one partition and one [scheduler.Delivery].
@@ -144,7 +146,7 @@ func (s *Source) takeDropped() []scheduler.Batch[*Record] {
 func recordsOf(recs []*Record) []scheduler.Record[*Record] {
 	all := make([]scheduler.Record[*Record], len(recs))
 	for i, r := range recs {
-		all[i] = scheduler.Record[*Record]{Value: r, Offset: r.Offset, Size: member.SizeOf(r.Record)}
+		all[i] = scheduler.Record[*Record]{Value: r, Offset: r.Offset, Size: recordsize.Of(r.Record)}
 	}
 	return all
 }

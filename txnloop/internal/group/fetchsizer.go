@@ -9,8 +9,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/kgocompat"
-	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/recordsize"
 )
 
 // fetchSizer sets kgo's fetch limits, which count compressed bytes, from how much memory the responses may decode to. It
@@ -56,7 +56,7 @@ func newFetchSizer(maxBufferedBytes int64) *fetchSizer {
 	return &fetchSizer{
 		heldBytes: heldBytes,
 		meter:     shapeMeter{heldBytes: heldBytes},
-		overhead:  member.Overhead(0),
+		overhead:  recordsize.Overhead(0),
 		brokers:   make(map[int32]time.Time),
 		busy:      make(map[int32]time.Time),
 		full:      make(map[int32]time.Time),
@@ -129,7 +129,7 @@ func (s *fetchSizer) noteOverhead(polled []scheduler.Batch[*kgo.Record]) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.overhead = member.Overhead(len(polled[0].Records[0].Value.Headers))
+	s.overhead = recordsize.Overhead(len(polled[0].Records[0].Value.Headers))
 }
 
 // expectedPart returns about how much memory the next part of a backlog decodes to.

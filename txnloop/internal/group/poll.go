@@ -8,8 +8,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/loop/member"
 	"github.com/ktxn/ktxn/internal/loop/scheduler"
+	"github.com/ktxn/ktxn/internal/recordsize"
 )
 
 // polling is the state of a membership's polls.
@@ -102,7 +102,7 @@ func (ms *membership) pollUpTo(ctx context.Context, f scheduler.Fetch) kgo.Fetch
 	}
 	fetches := ms.cl.PollRecords(ctx, 1)
 	for r := range fetches.RecordsAll() {
-		ms.recordSize = int64(member.SizeOf(r))
+		ms.recordSize = int64(recordsize.Of(r))
 		if limit() > 1 {
 			var noWait context.Context // nil makes kgo return what it has
 			return append(fetches, ms.cl.PollRecords(noWait, limit()-1)...)
@@ -175,7 +175,7 @@ func batchOf(a *assignment, polled []*kgo.Record) (_ scheduler.Batch[*kgo.Record
 		rec.Value = r
 		rec.Offset = r.Offset
 		rec.LeaderEpoch = r.LeaderEpoch
-		rec.Size = member.SizeOf(r)
+		rec.Size = recordsize.Of(r)
 		size += int64(rec.Size)
 		n++
 	}

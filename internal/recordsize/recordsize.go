@@ -1,4 +1,5 @@
-package member
+// Package recordsize estimates the memory that a record takes, which is the unit of every limit in bytes.
+package recordsize
 
 import (
 	"math"
@@ -12,14 +13,11 @@ const (
 	headerOverhead = 40
 )
 
-// CallOverhead is about how much memory a call takes from its return until its commit, besides its records.
-const CallOverhead = 500
-
 // Overhead returns about how much memory a record with that many headers takes besides its bytes.
 func Overhead(headers int) int { return recordOverhead + headers*headerOverhead }
 
-// SizeOf returns how much of the buffer a record takes.
-func SizeOf(r *kgo.Record) int32 {
+// Of returns about how much memory a record takes.
+func Of(r *kgo.Record) int32 {
 	n := Overhead(len(r.Headers)) + len(r.Key) + len(r.Value)
 	for _, h := range r.Headers {
 		n += len(h.Key) + len(h.Value)

@@ -1,0 +1,97 @@
+package locksize
+
+import "math"
+
+// PerFetch is how many records all members together should lock in a partition with one fetch each. Kafka's default
+// window has 2,000. The rest lets in a member that has got nothing so far, so that the others learn of it.
+const PerFetch = 1500
+
+const (
+	// fullBrokers is how many brokers may each lock what a member can finish soon. More brokers divide that among them.
+	fullBrokers = 3
+	// A member's share of a window is at least an eighth of what it can finish soon, or leastShare if that is less. A
+	// member that was idle would otherwise keep its tiny share, and spend its time on commits.
+	leastShare         = 250
+	leastShareFraction = 8
+)
+
+// Limit is what a member may lock.
+type Limit struct {
+	// Records is how many records the member can finish soon.
+	Records int
+	// Bytes limits the memory of the records that all brokers lock with one fetch each.
+	Bytes int64
+}
+
+// Brokers describes the brokers from which a member fetches.
+type Brokers struct {
+	Count int
+	// Most is the largest fetch from one of them. Unless the application has chosen it, it is [PerFetch].
+	Most  int
+	Sizes Sizes
+}
+
+// PerBroker returns how many records a broker may lock, which is at least one. last is the latest round in that
+// broker's partitions.
+func (l Limit) PerBroker(b Brokers, last Round) int {
+	quickEnough := l.Records * fullBrokers / max(b.Count, fullBrokers)
+	share := int(math.Round(float64(max(b.Most, PerFetch)) * last.Share()))
+	share = max(share, min(leastShare, l.Records/leastShareFraction))
+	smallEnough := int(min(math.MaxInt32, l.Bytes/max(1, b.Sizes.average)/int64(max(1, b.Count))))
+	return max(1, min(quickEnough, share, smallEnough, b.Most))
+}
+
+// Sizes estimates the memory that the next records take. The size of a response cannot limit that, because records may
+// be compressed to a thousandth.
+type Sizes struct{ average int64 }
+
+// Note adds the records of a response, which take bytes together. The estimate rises immediately and falls slowly, since
+// the next response may come from another topic.
+func (s *Sizes) Note(records int, bytes int64) {
+	if records == 0 {
+		return
+	}
+	average := bytes / int64(records)
+	s.average = max(average, (s.average+average)/2)
+}
+
+// Window is a member's view of one partition. A broker locks records only within a window that begins at the oldest
+// unfinished one. If 32 members each locked 200 records, 22 would get none.
+//
+// No request tells a member how many others want the partition. But the offsets between two of its own fetches have gone
+// to them, so each member takes that fraction of [PerFetch] which it has had of the last round.
+type Window struct {
+	first, end int64 // the offsets that the member has locked last
+}
+
+// Note records that the member has locked the offsets from first to before end in their first delivery. It returns the
+// round that has ended with that.
+func (w *Window) Note(first, end int64) Round {
+	var r Round
+	if hasLocked := w.end > 0; hasLocked {
+		r = Round{own: w.end - w.first, others: max(0, first-w.end)}
+	}
+	w.first = first
+	w.end = end
+	return r
+}
+
+// Round is how many offsets of a partition went to a member and to the others, from one of its fetches to the next.
+type Round struct{ own, others int64 }
+
+// halfWindow is half of Kafka's default window.
+const halfWindow = 1000
+
+// IsLarge reports whether the members lock so much that the window may be full.
+func (r Round) IsLarge() bool { return r.own+r.others >= halfWindow }
+
+// IsCrowded reports whether the window may be full, and other members need a good part of it.
+func (r Round) IsCrowded() bool { return r.IsLarge() && r.others >= halfWindow/4 }
+
+// Share returns the member's fraction of the round. It is 1 for the zero value.
+func (r Round) Share() float64 {
+	if r.others == 0 {
+		return 1
+	}
+	return float64(r.own) / float64(r.own+r.others)
+}

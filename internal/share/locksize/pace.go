@@ -1,0 +1,171 @@
+package locksize
+
+import (
+	"cmp"
+	"time"
+)
+
+const (
+	// Soon is how long the records of a fetch should take. Twice as much still fits in a shutdown.
+	Soon = 2 * time.Second
+	// Most is the largest result of [Pace.Records].
+	Most = 10_000
+	// Sample is how many records a member locks if its first work says nothing about its rate.
+	Sample = 16
+	// growth is how many more records each finished one allows. One quick record does not show that all are quick.
+	growth = 16
+	// trialSpacing is the factor by which the wait for a trial grows: see [Pace.isTrialDue].
+	trialSpacing = 4
+)
+
+// Work is a call of a handler, or what an application has done between two polls.
+type Work struct {
+	Records int
+	Took    time.Duration
+	End     End
+	// IsBatch means that the application gets all records at once, so that more of them might take no longer.
+	IsBatch bool
+	// Concurrency, if above 1, is how many such calls run side by side.
+	Concurrency int
+}
+
+// End says how some [Work] has ended.
+type End uint8
+
+const (
+	// Finished work has completed all of its records.
+	Finished End = iota
+	// Cut work has run out of time. Its Records are only those that it has completed.
+	Cut
+	// PartlyFailed work has completed some of its records before it failed.
+	PartlyFailed
+	// Failed work has completed no record.
+	Failed
+	// Skipped work has not run its records, as when they are postponed.
+	Skipped
+)
+
+// fitting returns how many records take Soon at the rate of w.
+func (w Work) fitting() int {
+	return int(min(Most, float64(w.Records)*float64(Soon)/float64(max(w.Took, time.Microsecond))))
+}
+
+// differsInSize reports whether one of two batches had at least twice the records of the other.
+func (w Work) differsInSize(v Work) bool {
+	return max(w.Records, v.Records) >= 2*min(w.Records, v.Records)
+}
+
+// Pace is how many records a member can finish soon. The zero value has seen no work.
+type Pace struct {
+	records int // 0 before the first work
+
+	last    Work          // the last serial work that has not failed
+	other   Work          // an earlier one, of a different size
+	average time.Duration // the moving average of the concurrent calls' times
+
+	slowSingles int // how many batches of one record have taken longer than Soon
+	lastTrial   int // the value of slowSingles at the last trial
+}
+
+// Records returns how many records to lock.
+func (p *Pace) Records() int { return max(1, p.records) }
+
+// Longest returns the time of the slower of the two serial works that p remembers.
+func (p *Pace) Longest() time.Duration { return max(p.last.Took, p.other.Took) }
+
+// leastPatience is how long the records of one fetch may wait, even if the work before them was quick.
+const leastPatience = Soon * 5 / 2
+
+// Patience returns how long the records that some brokers lock now may wait. A longer wait means that the work has slowed
+// down, so that the member has locked too many.
+func (p *Pace) Patience(brokers int) time.Duration {
+	return max(leastPatience, 2*p.Longest(), 2*p.average) * time.Duration(min(brokers, fullBrokers))
+}
+
+// Note adapts the pace to some work that has ended.
+func (p *Pace) Note(w Work) {
+	switch {
+	case w.End == Skipped:
+		p.records = cmp.Or(p.records, Sample)
+	case w.End == Failed, w.End == PartlyFailed:
+		p.noteFailure(w)
+	case w.Concurrency > 1:
+		p.noteConcurrent(w)
+	default:
+		p.noteSerial(w)
+	}
+	p.records = min(p.Records(), Most)
+}
+
+// noteFailure keeps an outage's quick failures from looking like quick work.
+func (p *Pace) noteFailure(w Work) {
+	switch {
+	case w.Took >= Soon && w.Concurrency > 1:
+		p.noteConcurrent(w)
+	case w.Took >= Soon:
+		// A batch may have failed because it took too long, as when its transaction has timed out.
+		p.records = min(p.Records(), w.fitting())
+	case w.End == PartlyFailed:
+		// It may have failed at its second record, which says nothing about the rate. But without any
+		// growth, each few failing records would delay those behind them by another backoff.
+		p.records = max(p.records, 2*w.Records)
+	default:
+		p.records = cmp.Or(p.records, Sample)
+	}
+}
+
+func (p *Pace) noteConcurrent(w Work) {
+	p.average = (7*cmp.Or(p.average, w.Took) + w.Took) / 8
+	p.records = p.towardRateOf(Work{Records: w.Concurrency, Took: p.average}, w.Records)
+}
+
+// noteSerial adapts the pace to serial work that has not failed.
+//
+// The rate alone is not enough. A bulk load that takes three seconds for any number of records would get
+// fewer each time, and end at one. So the size changes by a factor of at least two, which shows whether
+// the time depends on it.
+func (p *Pace) noteSerial(w Work) {
+	if w.differsInSize(p.last) {
+		p.other = p.last
+	}
+	p.last = w
+	switch {
+	case w.End == Cut:
+		p.records = p.towardRateOf(w, w.Records)
+	case w.Took < Soon && !p.hasFixedCost():
+		p.records = max(2*w.Records, p.towardRateOf(w, w.Records))
+	case w.Took < Soon, w.IsBatch && p.hasFixedCost():
+		p.records = max(p.records, 4*w.Records, p.towardRateOf(w, w.Records))
+	case w.IsBatch && w.Records == 1 && p.isTrialDue():
+		p.records = 2
+	default:
+		p.records = min(w.Records/2, w.fitting())
+	}
+}
+
+// towardRateOf returns how many records take Soon at the rate of w, but allows only the growth that the finished
+// records have earned.
+func (p *Pace) towardRateOf(w Work, finished int) int {
+	return min(w.fitting(), p.Records()+growth*finished)
+}
+
+// hasFixedCost reports whether at least twice the records have taken less than half as long again.
+func (p *Pace) hasFixedCost() bool {
+	small, large := p.last, p.other
+	if small.Records > large.Records {
+		small, large = large, small
+	}
+	hasSlowedDown := p.last.Took > 2*p.other.Took
+	return small.differsInSize(large) && large.Took < small.Took*3/2 && !hasSlowedDown
+}
+
+// isTrialDue counts a slow batch of one record, and reports whether to try one of two. Only that can tell a bulk load from
+// a slow job. A trial keeps a slow job from other members, so there is one after 2, 8, 32 and 128 such batches, and so on.
+func (p *Pace) isTrialDue() bool {
+	p.slowSingles++
+	if p.slowSingles < max(2, trialSpacing*p.lastTrial) {
+		return false
+	}
+	p.lastTrial = p.slowSingles
+	return true
+}
