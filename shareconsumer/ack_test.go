@@ -88,7 +88,7 @@ func TestMarksAreSentBeforeTheirLocksEnd(t *testing.T) {
 			embedded(t, func(k *kit) {
 				k.config("share.record.lock.duration.ms", "2000")
 				k.write("first", "second")
-				c, told := k.consumerWithResults(opts...)
+				c, told := k.consumerWithResults(append(opts, shareconsumer.MaxRecords(500))...)
 				first := k.poll(c, 1)[0]
 				if opts == nil {
 					first.Ack(kgo.AckAccept)

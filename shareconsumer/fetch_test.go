@@ -24,7 +24,7 @@ func TestFetchesAhead(t *testing.T) {
 		for p := range int32(partitions) {
 			require.NoError(k, k.emb.MoveLeader(k.Topic, p, p))
 		}
-		c, h := k.hooked(func(*shareconsumer.Consumer) {})
+		c, h := k.hooked(func(*shareconsumer.Consumer) {}, shareconsumer.MaxRecords(500))
 		defer c.Close(k.Ctx())
 		ahead := false
 		for round := 0; round < 10 && !ahead; round++ { // the last response may be read late
@@ -130,6 +130,13 @@ func TestForgottenRecordsDoNotSpin(t *testing.T) {
 // record. If the consumer fetched more, their locks would expire in its buffer until they
 // reached the delivery limit.
 func TestSlowApplication(t *testing.T) {
+	t.Parallel()
+	t.Run("defaults", func(t *testing.T) { testSlowApplication(t) })
+	t.Run("MaxRecords", func(t *testing.T) { testSlowApplication(t, shareconsumer.MaxRecords(500)) })
+}
+
+func testSlowApplication(t *testing.T, opts ...shareconsumer.Opt) {
+	t.Helper()
 	embedded(t, func(k *kit) {
 		k.config("share.record.lock.duration.ms", "400")
 		const n = 60
@@ -138,7 +145,7 @@ func TestSlowApplication(t *testing.T) {
 			want[i] = fmt.Sprint(i)
 		}
 		k.write(want...)
-		c := k.consumer()
+		c := k.consumer(opts...)
 		got := make(map[string]bool)
 		for ctx := k.Ctx(); len(got) < n; {
 			b, err := c.Poll(ctx, 1)
@@ -161,7 +168,7 @@ func TestSlowApplicationStaysSlow(t *testing.T) {
 		k.write("a", "b", "c", "d", "e", "f", "g", "h")
 		requested := make(chan int32, 1000)
 		k.onFetch(func(req *kmsg.ShareFetchRequest, _ *kmsg.ShareFetchResponse) { requested <- req.MaxRecords })
-		c := k.consumer()
+		c := k.consumer(shareconsumer.MaxRecords(500))
 		take := func(until time.Duration) {
 			r := k.poll(c, 1)[0]
 			r.Ack(kgo.AckAccept)
@@ -190,7 +197,7 @@ func TestBufferedForTooLong(t *testing.T) {
 		k.nc = k.Client(kgo.WithLogger(log))
 		k.config("share.record.lock.duration.ms", "400")
 		k.write("a", "b", "c")
-		c := k.consumer()
+		c := k.consumer(shareconsumer.MaxRecords(500))
 		k.over(k.poll(c, 1)[0])
 		k.poll(c, 1)
 		require.Equal(k, 1, log.Count("WARN", "locks expired while records waited", "records=2"))

@@ -179,7 +179,7 @@ func TestGapsAreAcknowledgedWithoutAPoll(t *testing.T) {
 		k.config("share.record.lock.duration.ms", "2000")
 		sent := k.acksSent()
 		k.transaction(kgo.TryCommit, "a", "b") // 0, 1, marker 2
-		c := k.consumer()
+		c := k.consumer(shareconsumer.MaxRecords(500))
 		r := k.poll(c, 1)[0]
 		require.Eventually(k, func() bool { _, ok := sent()[2]; return ok }, time.Until(r.AcquisitionDeadline()), 5*time.Millisecond, "the marker is acknowledged")
 		require.Equal(k, map[int64]int8{2: 0}, sent())

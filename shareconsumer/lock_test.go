@@ -184,7 +184,7 @@ func TestDeliveryCountOverMembers(t *testing.T) {
 	each(t, func(k *kit) {
 		k.write("0", "1", "2")
 		for n := 1; n <= 3; n++ {
-			c := k.consumer()
+			c := k.consumer(shareconsumer.MaxRecords(500))
 			for _, r := range k.poll(c, 1) { // two stay in the consumer
 				require.Equal(k, "0", string(r.Value))
 				require.EqualValues(k, n, r.DeliveryCount())
@@ -205,10 +205,11 @@ func TestLocksOutlastSlowWorkIfTheyAreLongerFewerOrRenewed(t *testing.T) {
 		opts       []shareconsumer.Opt
 		losesLocks bool
 	}{
-		"defaults":      {"30000", nil, true},
-		"longer locks":  {"60000", nil, false},
+		"large fetches": {"30000", []shareconsumer.Opt{shareconsumer.MaxRecords(500)}, true},
+		"longer locks":  {"60000", []shareconsumer.Opt{shareconsumer.MaxRecords(500)}, false},
+		"defaults":      {"30000", nil, false},
 		"fewer records": {"30000", []shareconsumer.Opt{shareconsumer.MaxRecords(1)}, false},
-		"AutoRenew":     {"30000", []shareconsumer.Opt{shareconsumer.AutoRenew()}, false},
+		"AutoRenew":     {"30000", []shareconsumer.Opt{shareconsumer.MaxRecords(500), shareconsumer.AutoRenew()}, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Run(t, func(t *testing.T, e *bubble.Env) {

@@ -10,7 +10,7 @@ import (
 // application, work lasts from the Poll that returns a record until the first Poll after its acknowledgement. That
 // includes a commit or a sleep, during which buffered records wait too. protocol.mu guards it.
 type pace struct {
-	cfg *config
+	proto *protocol
 
 	rule        locksize.Pace
 	sizes       locksize.Sizes
@@ -67,33 +67,38 @@ func (p *pace) beginPoll(maxRecords int, now time.Time) int {
 	switch {
 	case maxRecords > 0:
 		return maxRecords
-	case p.cfg.hasMaxRecords:
-		return int(p.cfg.maxRecords)
+	case p.proto.cfg.hasMaxRecords:
+		return int(p.proto.cfg.maxRecords)
 	}
 	return p.limit().Records
 }
 
 func (p *pace) limit() locksize.Limit {
-	if p.cfg.isSource {
-		return locksize.Limit{Records: p.ownersLimit.Records, Bytes: min(p.ownersLimit.Bytes, int64(p.cfg.maxBytes))}
+	if p.proto.cfg.isSource {
+		return locksize.Limit{Records: p.ownersLimit.Records, Bytes: min(p.ownersLimit.Bytes, int64(p.proto.cfg.maxBytes))}
 	}
-	return locksize.Limit{Records: p.rule.Records(), Bytes: int64(p.cfg.maxBytes)}
+	records := p.rule.Records()
+	lock := p.proto.lockDuration
+	if hasShortLocks := lock > 0 && lock < defaultLock && !p.proto.cfg.autoRenew; hasShortLocks {
+		records = max(1, int(float64(records)*lock.Seconds()/defaultLock.Seconds())) // as many as fit into them
+	}
+	return locksize.Limit{Records: records, Bytes: int64(p.proto.cfg.maxBytes)}
 }
 
 // requested returns how many records the application has asked each fetch for, or 0 if the rule alone decides.
 func (p *pace) requested() int {
 	switch {
-	case p.cfg.isSource || p.hasExpired:
+	case p.proto.cfg.isSource || p.hasExpired:
 		return 0
-	case p.cfg.hasMaxRecords:
-		return int(p.cfg.maxRecords)
+	case p.proto.cfg.hasMaxRecords:
+		return int(p.proto.cfg.maxRecords)
 	}
 	return min(p.pollLimit, locksize.PerFetch)
 }
 
 // isQuick reports whether the application takes full fetches, so that Poll may fetch ahead.
 func (p *pace) isQuick() bool {
-	return max(p.limit().Records, p.requested()) >= p.cfg.mostPerFetch()
+	return max(p.limit().Records, p.requested()) >= p.proto.cfg.mostPerFetch()
 }
 
 // mostPerFetch returns the largest record limit of a fetch.

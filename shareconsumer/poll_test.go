@@ -62,7 +62,7 @@ func TestRecords(t *testing.T) {
 func TestRecordsStopsOnCancel(t *testing.T) {
 	embedded(t, func(k *kit) {
 		k.write("a", "b", "c")
-		c := k.consumer(shareconsumer.ImplicitAcks())
+		c := k.consumer(shareconsumer.ImplicitAcks(), shareconsumer.MaxRecords(500))
 		ctx, cancel := context.WithCancel(k.Ctx())
 		defer cancel()
 		n := 0
@@ -188,7 +188,7 @@ func TestUnwantedWithoutAPoll(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			embedded(t, func(k *kit) {
 				k.write("returned", "fetched")
-				c := k.consumer()
+				c := k.consumer(shareconsumer.MaxRecords(500))
 				k.poll(c, 1)
 				released := k.Requests(kmsg.ShareAcknowledge) + 1
 				how.stop(k, c)

@@ -29,6 +29,7 @@ type quota struct {
 	growsAt   time.Time                 // when the rate begins to grow; zero if no fetch was ever throttled
 	doubling  time.Duration             // how long the rate takes to double
 	notBefore time.Time                 // earliest time of the next fetch
+	records   int64                     // how many records the broker has returned in all
 }
 
 // servedBytes is how many bytes the broker returned in one second of Unix time.
@@ -84,6 +85,18 @@ func (q *quota) fetched(now time.Time, bytes int64) {
 	}
 }
 
+// isFirstOvershoot reports whether the first throttled fetch, of that many records, was much larger than all before it. A
+// member's fetches start small, so the served rate then says nothing about the quota. After a pause, the broker cuts the
+// same fetch to what the quota allows, which does.
+func (q *quota) isFirstOvershoot(records int32) bool {
+	return q.notBefore.IsZero() && q.records > 0 && int64(records) > 2*q.records
+}
+
+// pause stops the fetches until the quota's window is empty.
+func (q *quota) pause(now time.Time, throttle time.Duration) {
+	q.notBefore = now.Add(max(throttle, quotaWindow))
+}
+
 // throttled pauses the fetches and lowers their rate. lock is the group's lock duration.
 func (q *quota) throttled(now time.Time, throttle, lock time.Duration) {
 	var bytes int64
@@ -98,13 +111,14 @@ func (q *quota) throttled(now time.Time, throttle, lock time.Duration) {
 		q.doubling = fastDoubling
 	}
 	q.rate = max(q.rate, minRate)
-	q.notBefore = now.Add(max(throttle, quotaWindow))
+	q.pause(now, throttle)
 	q.growsAt = q.notBefore.Add(min(lock, maxRedeliveryWait))
 }
 
 // trackQuota passes a successful ShareFetch response to the node's quota. A throttled one may still
 // list partitions, with the results of their acknowledgements. mu is held.
-func (n *node) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
+func (f *flight) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
+	n := f.n
 	var bytes int64
 	for _, rt := range resp.Topics {
 		for i := range rt.Partitions {
@@ -116,9 +130,17 @@ func (n *node) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
 	wasThrottled := resp.ThrottleMillis > 0 && bytes == 0
 	if !wasThrottled {
 		n.quota.fetched(now, bytes)
+		for _, got := range f.decoded {
+			n.quota.records += int64(len(got.recs))
+		}
 		return
 	}
-	n.quota.throttled(now, time.Duration(resp.ThrottleMillis)*time.Millisecond, lock)
+	throttle := time.Duration(resp.ThrottleMillis) * time.Millisecond
+	if n.quota.isFirstOvershoot(f.req.(*kmsg.ShareFetchRequest).MaxRecords) {
+		n.quota.pause(now, throttle)
+	} else {
+		n.quota.throttled(now, throttle, lock)
+	}
 	pr.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota, so fetching slows down; the group redelivers its records when their locks expire, "+unlessFinished,
 		"group", pr.group, "broker", n.id, "pause", n.quota.notBefore.Sub(now), "bytes_per_second", int64(n.quota.rate))
 }

@@ -78,6 +78,7 @@ func (rc *recovery) take(limit int) (recs []*Record) {
 			continue
 		}
 		r.lock.extendWithoutLock(pr.now())
+		r.lock.polledAt = timestampOf(pr.now())
 		rc.out[r.lock.place()] = r.lock
 		recs = append(recs, r)
 	}

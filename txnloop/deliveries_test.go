@@ -167,10 +167,10 @@ func TestRecordThatKillsTheProcessSparesThoseOfSlowerBrokers(t *testing.T) {
 }
 
 func TestShareGroupReachesFullBatches(t *testing.T) {
-	for cost, smallCalls := range map[time.Duration]int{time.Millisecond: 1, time.Second: 3, 3 * time.Second: 4} {
+	for cost, smallCalls := range map[time.Duration]int{time.Millisecond: 3, time.Second: 5, 3 * time.Second: 6} {
 		t.Run(fmt.Sprint("calls of ", cost), func(t *testing.T) {
 			on(t, []setup{withClaims}, 1, func(k *kit) {
-				k.produce(1800)
+				k.produce(1900)
 				var log callLog
 				p := k.run(log.wrap(k.taking(cost)))
 				p.awaitRecords(k.sent)

@@ -44,16 +44,18 @@ func TestEachRecordIsProcessedOnce(t *testing.T) {
 func TestCallsShareATransactionUpToCommitEvery(t *testing.T) {
 	on(t, embedded, 1, func(k *kit) {
 		for every, transactions := range map[time.Duration]int{0: 12, 400 * time.Millisecond: 3, time.Hour: 1} {
-			k.produce(60)
+			k.produce(1) // a share group's first call has only one record
 			p := k.run(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
 				k.pass(90 * time.Millisecond)
 				return k.mirror(ctx, tx, recs)
 			}, txnloop.MaxRecords(5), txnloop.CommitEvery(every))
 			k.finished()
+			k.produce(60)
+			k.finished()
 			require.NoError(k, p.stop())
-			require.Len(k, p.commits, transactions, every)
-			require.EqualValues(k, transactions, p.Stats().Transactions)
-			require.Equal(k, 60/transactions, p.commits[0].Records)
+			require.Len(k, p.commits[1:], transactions, every)
+			require.EqualValues(k, 1+transactions, p.Stats().Transactions)
+			require.Equal(k, 60/transactions, p.commits[1].Records)
 			require.GreaterOrEqual(k, p.Stats().HandlerTime, 1080*time.Millisecond)
 			require.Empty(k, p.said(""))
 		}
@@ -119,8 +121,10 @@ func TestStopCommitsTheCallAndLeavesTheGroup(t *testing.T) {
 		k.produce(3)
 		p := k.process()
 		p.run(k.source(), func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
-			p.cancel()
-			k.pass(5 * time.Second)
+			if isLastCall := recs[len(recs)-1].Offset == 2; isLastCall {
+				p.cancel()
+				k.pass(5 * time.Second)
+			}
 			return errors.Join(ctx.Err(), k.mirror(ctx, tx, recs))
 		})
 		require.NoError(k, p.wait())

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -127,6 +128,21 @@ func (p *process) awaitFailure(op string) txnloop.Failure {
 	p.k.Helper()
 	p.k.eventually("a failure of "+op+" is reported", func() bool { return len(p.failed(op)) > 0 })
 	return p.failed(op)[0]
+}
+
+// runWarm runs h for each record, in a loop that has finished a first record quickly. In a share group, it therefore locks
+// many of the next.
+func (k *kit) runWarm(h txnloop.Handler, opts ...txnloop.Opt) *process {
+	k.produce(1)
+	var isWarm atomic.Bool
+	p := k.run(oneByOne(func(ctx context.Context, tx *txnloop.Tx, recs []*kgo.Record) error {
+		if !isWarm.Swap(true) {
+			return k.mirror(ctx, tx, recs)
+		}
+		return h(ctx, tx, recs)
+	}), opts...)
+	p.awaitRecords(1)
+	return p
 }
 
 func (p *process) awaitRecords(n int) {

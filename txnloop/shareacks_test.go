@@ -60,10 +60,12 @@ func TestBusyShareMemberSendsAcknowledgementsOnlyWithFetches(t *testing.T) {
 					k.pass(call)
 					return nil
 				}), concurrency)
-				k.pass(14 * time.Second)
+				k.pass(2 * time.Second)
+				whileGrowing := p.net.Requests(int16(kmsg.ShareFetch))
+				k.pass(12 * time.Second)
 				require.Positive(k, k.startOffset())
 				require.Zero(k, p.net.Requests(int16(kmsg.ShareAcknowledge)))
-				require.LessOrEqual(k, p.net.Requests(int16(kmsg.ShareFetch)), 10, "one every two seconds, and a small first one")
+				require.LessOrEqual(k, p.net.Requests(int16(kmsg.ShareFetch))-whileGrowing, 7, "one every two seconds")
 			})
 		})
 	}

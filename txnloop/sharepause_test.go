@@ -45,8 +45,8 @@ func (p *process) highestDelivery() *atomic.Int32 {
 // A serial call has had the released records, but Each has not reached them.
 func TestLongPauseReleasesRecordsThatHaveNotRun(t *testing.T) {
 	serialAndConcurrent(t, shareGroups, 1, func(k *kit, concurrency txnloop.Opt) {
+		p := k.runWarm(k.taking(1500*time.Millisecond), concurrency)
 		k.produce(40)
-		p := k.run(oneByOne(k.taking(1500*time.Millisecond)), concurrency)
 		k.eventually("a call is running", func() bool { return p.Status().Running > 0 })
 		p.Pause()
 		other := k.run(k.mirror)

@@ -48,6 +48,9 @@ func hasAccepted[R comparable](c *Call[R], res *Result[R]) bool {
 // limitLocks lowers a share group's fetch to what the member can run soon.
 func (s *Scheduler[R]) limitLocks(f Fetch) Fetch {
 	f.Locks = max(s.lockSize.Records(), s.cfg.Concurrency)
+	if s.cfg.isSerial() && f.Locks > s.cfg.MaxRecords {
+		f.Locks -= f.Locks % s.cfg.MaxRecords // a bulk load takes as long for the remainder as for a full call
+	}
 	if s.batch.isWaiting {
 		f.Locks = max(f.Locks, s.batch.missing)
 	}

@@ -29,7 +29,7 @@ func (sp sharePolicy[R]) recordsToFetch() int {
 	hasRecordNearLimit := s.hasSolo() || len(s.deliveries.kept) > 0
 	hasWork := s.hasFresh(s.cfg.Concurrency) && !s.batch.isWaiting
 	switch {
-	case hasRecordNearLimit || hasWork || !s.mayLockMore():
+	case hasRecordNearLimit || hasWork || s.surplus.hasReleased || !s.mayLockMore():
 		return 0
 	case !s.cfg.isSerial():
 		return s.cfg.MaxRecords

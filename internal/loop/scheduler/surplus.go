@@ -14,6 +14,8 @@ type surplus struct {
 	patience time.Duration // how long the last fetch's records may wait; 0 if the member could not have locked fewer
 	waited   time.Duration // for how long they have waited
 	isAsking bool          // a [FindHelpers] is in progress
+	// hasReleased is set from a release until a call can start. A fetch meanwhile would lock the same records again.
+	hasReleased bool
 }
 
 // expect begins the wait of newly fetched records.
@@ -25,6 +27,8 @@ func (su *surplus) expect(patience time.Duration) {
 func (su *surplus) advance(d time.Duration) { su.waited += d }
 
 func (su *surplus) setAsking(isAsking bool) { su.isAsking = isAsking }
+
+func (su *surplus) setReleased(hasReleased bool) { su.hasReleased = hasReleased }
 
 // noteLocked starts the wait of the records of a fetch.
 func (s *Scheduler[R]) noteLocked() {
@@ -49,6 +53,9 @@ func (s *Scheduler[R]) hasWaitingRecords() bool {
 
 // watchSurplus looks for other members once records have waited for too long.
 func (s *Scheduler[R]) watchSurplus() {
+	if len(s.calls.running) < s.cfg.Concurrency {
+		s.surplus.setReleased(false)
+	}
 	if s.surplus.isAsking || !s.isHeldUpByCalls() || !s.hasWaitingRecords() {
 		return
 	}
@@ -71,6 +78,7 @@ func (s *Scheduler[R]) helpersFound(e HelpersFound[R]) {
 		return
 	}
 	s.surplus.expect(0)
+	s.surplus.setReleased(true)
 	for _, c := range s.calls.running {
 		if begun, ok := e.EndAfterCurrent(c); ok {
 			s.takeBackTail(c, begun)

@@ -2,6 +2,7 @@ package locksize
 
 import (
 	"cmp"
+	"math"
 	"time"
 )
 
@@ -47,7 +48,8 @@ const (
 
 // fitting returns how many records take Soon at the rate of w.
 func (w Work) fitting() int {
-	return int(min(Most, float64(w.Records)*float64(Soon)/float64(max(w.Took, time.Microsecond))))
+	records := float64(w.Records) * float64(Soon) / float64(max(w.Took, time.Microsecond))
+	return int(min(Most, math.Round(records)))
 }
 
 // differsInSize reports whether one of two batches had at least twice the records of the other.
@@ -121,7 +123,7 @@ func (p *Pace) noteConcurrent(w Work) {
 
 // noteSerial adapts the pace to serial work that has not failed.
 //
-// The rate alone is not enough. A bulk load that takes three seconds for any number of records would get
+// For a batch, the rate alone is not enough. A bulk load that takes three seconds for any number of records would get
 // fewer each time, and end at one. So the size changes by a factor of at least two, which shows whether
 // the time depends on it.
 func (p *Pace) noteSerial(w Work) {
@@ -130,13 +132,13 @@ func (p *Pace) noteSerial(w Work) {
 	}
 	p.last = w
 	switch {
-	case w.End == Cut:
+	case w.End == Cut || !w.IsBatch:
 		p.records = p.towardRateOf(w, w.Records)
-	case w.Took < Soon && !p.hasFixedCost():
-		p.records = max(2*w.Records, p.towardRateOf(w, w.Records))
-	case w.Took < Soon, w.IsBatch && p.hasFixedCost():
+	case p.hasFixedCost():
 		p.records = max(p.records, 4*w.Records, p.towardRateOf(w, w.Records))
-	case w.IsBatch && w.Records == 1 && p.isTrialDue():
+	case w.Took < Soon:
+		p.records = max(2*w.Records, p.towardRateOf(w, w.Records))
+	case w.Records == 1 && p.isTrialDue():
 		p.records = 2
 	default:
 		p.records = min(w.Records/2, w.fitting())

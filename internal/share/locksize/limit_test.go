@@ -1,0 +1,62 @@
+package locksize_test
+
+import (
+	"cmp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/internal/share/locksize"
+)
+
+// roundOf returns a round in which the member and the others have locked that many records.
+func roundOf(own, others int64) locksize.Round {
+	var w locksize.Window
+	w.Note(0, own)
+	return w.Note(own+others, own+others+1)
+}
+
+func sizesOf(bytes ...int64) (s locksize.Sizes) {
+	for _, b := range bytes {
+		s.Note(10, 10*b)
+	}
+	return s
+}
+
+func TestPerBroker(t *testing.T) {
+	const plenty = 64 << 20
+	alone := roundOf(100, 0)
+	for name, tc := range map[string]struct {
+		records, brokers, most int
+		sizes                  locksize.Sizes
+		round                  locksize.Round
+		want                   int
+	}{
+		"slow":                       {records: 200, brokers: 3, round: alone, want: 200},
+		"quick":                      {records: 10_000, brokers: 3, round: alone, want: 1500},
+		"a lower maximum":            {records: 10_000, brokers: 3, most: 50, round: alone, want: 50},
+		"a higher maximum":           {records: 10_000, brokers: 3, most: 5000, round: alone, want: 5000},
+		"many brokers":               {records: 200, brokers: 30, round: alone, want: 20},
+		"more brokers than records":  {records: 1, brokers: 30, round: alone, want: 1},
+		"one of ten":                 {records: 200, brokers: 1, round: roundOf(200, 1800), want: 150},
+		"back after a long time":     {records: 200, brokers: 1, round: roundOf(1, 1e9), want: 25},
+		"quick, after a long time":   {records: 10_000, brokers: 1, round: roundOf(1, 1e9), want: 250},
+		"large records":              {records: 10_000, brokers: 4, sizes: sizesOf(400, 1<<20), round: alone, want: 16},
+		"large records a moment ago": {records: 10_000, brokers: 4, sizes: sizesOf(1<<20, 0), round: alone, want: 32},
+		"a record above the limit":   {records: 10_000, brokers: 1, sizes: sizesOf(2 * plenty), round: alone, want: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			brokers := locksize.Brokers{Count: tc.brokers, Most: cmp.Or(tc.most, locksize.PerFetch), Sizes: tc.sizes}
+			require.Equal(t, tc.want, locksize.Limit{Records: tc.records, Bytes: plenty}.PerBroker(brokers, tc.round))
+		})
+	}
+}
+
+func TestOnlyOtherMembersMakeACrowd(t *testing.T) {
+	var w locksize.Window
+	require.InDelta(t, 1, w.Note(5000, 5001).Share(), 0, "the offsets before the first fetch say nothing")
+	require.True(t, roundOf(1500, 3).IsLarge())
+	require.False(t, roundOf(1500, 3).IsCrowded(), "transaction markers")
+	require.False(t, roundOf(100, 300).IsCrowded(), "the window has room")
+	require.True(t, roundOf(375, 1125).IsCrowded())
+}
