@@ -55,7 +55,7 @@ func runWorker(ctx context.Context, nc *netclient.Client, committer *txnsession.
 	finishing, cancel := context.WithCancel(context.WithoutCancel(ctx)) // outlasts ctx, to prepare the finished orders
 	context.AfterFunc(ctx, func() { time.AfterFunc(10*time.Second, cancel) })
 	for ctx.Err() == nil && pool.Err() == nil && orders.Err() == nil {
-		batch, err := orders.Poll(ctx, 500)
+		batch, err := orders.Poll(ctx, 0)
 		if bills, billed := billAll(ctx, batch.Records, bill); len(billed) > 0 { // possible despite an error
 			err = errors.Join(err, handOff(finishing, pool, orders, db, bills, billed))
 		}

@@ -49,7 +49,7 @@ func run(ctx context.Context, nc *netclient.Client, name string, bill billFunc) 
 	finishing, cancel := context.WithCancel(context.WithoutCancel(ctx)) // outlasts ctx, to commit the finished orders
 	context.AfterFunc(ctx, func() { time.AfterFunc(10*time.Second, cancel) })
 	for ctx.Err() == nil && pool.Err() == nil && orders.Err() == nil {
-		batch, pollErr := orders.Poll(ctx, 100) // the batch may have records despite an error
+		batch, pollErr := orders.Poll(ctx, 0) // the batch may have records despite an error
 		bills, billed := billAll(ctx, batch.Records, bill)
 		err := errors.Join(pollErr, commit(finishing, pool, orders, bills, billed))
 		hasFailed := err != nil || len(batch.Errs) > 0
