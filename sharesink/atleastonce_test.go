@@ -138,7 +138,6 @@ func TestCrashBeforeAcksAreSent(t *testing.T) {
 func TestLostAcksAreReportedAndRedelivered(t *testing.T) {
 	everywhere(t, 1, func(k *kit) {
 		k.config("share.record.lock.duration.ms", "10000") // a node that sees the end of the connection late lets the locks run out
-		k.produce(30)
 		nw, h := k.network(), new(hooks)
 		var refused *faultnet.Injection
 		tk := &task{put: func(context.Context, sharesink.TaskContext, []*shareconsumer.Record) error {
@@ -153,7 +152,8 @@ func TestLostAcksAreReportedAndRedelivered(t *testing.T) {
 			}
 			return nil
 		}}
-		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), k.withoutClaimLog(), only(tk))
+		w := k.runWarm(k.withoutClaimLog(), h, only(tk), kgo.Dialer(nw.Dial))
+		k.produce(30)
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 30 }, "all is accepted in the end")
 		require.NoError(k, w.stop())
 		require.Equal(k, 1, refused.Hits())
@@ -172,7 +172,6 @@ func TestLostAcksAreReportedAndRedelivered(t *testing.T) {
 
 func TestRetriableBatchIsPutAgain(t *testing.T) {
 	each(t, func(k *kit) {
-		k.produce(10)
 		h := new(hooks)
 		calls := 0
 		tk := &task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
@@ -181,7 +180,8 @@ func TestRetriableBatchIsPutAgain(t *testing.T) {
 			}
 			return nil
 		}}
-		w := k.run(k.client(netclient.WithHooks(h)), k.atLeastOnce(), only(tk))
+		w := k.runWarm(k.atLeastOnce(), h, only(tk))
+		k.produce(10)
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 10 }, "all is accepted in the end")
 		require.NoError(k, w.stop())
 		fs := h.of("put")

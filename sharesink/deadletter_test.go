@@ -149,13 +149,13 @@ func TestDeadLetterOutageUsesUpNoDeliveries(t *testing.T) {
 		k.config("share.delivery.count.limit", "2")
 		cfg.DeadLetterTopic, cfg.OnFatal = k.letters, sharesink.RejectAndContinue
 		nw, h := k.network(), new(hooks)
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Times: 6, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		most := int32(0)
-		k.produce(3)
-		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
+		w := k.runWarm(cfg, h, only(&task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			most = max(most, rs[0].DeliveryCount())
 			return errors.New("no such table")
-		}}))
+		}}), kgo.Dialer(nw.Dial))
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Times: 6, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+		k.produce(3)
 		k.eventually(func() bool { _, r, _ := h.sum(); return r == 3 }, "all are refused in the end")
 		require.NoError(k, w.stop())
 		require.Equal(k, 6, refuse.Hits())
@@ -216,11 +216,11 @@ func TestDeadLettersAreWrittenOnce(t *testing.T) {
 			require.NoError(k, k.emb.MoveLeader(k.letters, p, p))
 		}
 		nw, h := k.network(), new(hooks)
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: 1, Times: 3, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		cfg := k.atLeastOnce()
 		cfg.DeadLetterTopic, cfg.OnFatal = k.letters, sharesink.RejectAndContinue
+		w := k.runWarm(cfg, h, only(refuseAll(errors.New("no such table"))), kgo.Dialer(nw.Dial))
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: 1, Times: 3, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		k.produce(30)
-		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(refuseAll(errors.New("no such table"))))
 		k.eventually(func() bool { _, r, _ := h.sum(); return r == 30 }, "all are refused in the end")
 		require.NoError(k, w.stop())
 		require.Equal(k, 3, refuse.Hits())

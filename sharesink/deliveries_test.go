@@ -34,15 +34,15 @@ func (k *kit) putSizes(cfg sharesink.Config, n int, perRecord time.Duration) (si
 func TestSlowTaskLocksOnlyWhatItPuts(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 		k.produce(100)
-		require.LessOrEqual(k, slices.Max(k.putSizes(cfg, 24, 730*time.Millisecond)[1:]), 4)
+		require.LessOrEqual(k, slices.Max(k.putSizes(cfg, 24, 730*time.Millisecond)), 4)
 		k.nothingDelivered()
 	})
 }
 
 func TestFastTaskGetsFullBatches(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
-		k.produce(1016)
-		require.Equal(k, []int{16, 500, 500}, k.putSizes(cfg, k.sent, time.Millisecond))
+		k.produce(1307)
+		require.Equal(k, []int{1, 17, 289, 500, 500}, k.putSizes(cfg, k.sent, time.Millisecond))
 	})
 }
 
@@ -50,7 +50,7 @@ func TestRecordsNearTheDeliveryLimitArePutAlone(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 		k.config("share.delivery.count.limit", "3")
 		k.produce(3)
-		k.nothingDelivered() // delivers them
+		k.deliver(3)
 		k.produce(10)
 		require.Equal(k, []int{1, 1, 1, 10}, k.putSizes(cfg, k.sent, 0))
 	})

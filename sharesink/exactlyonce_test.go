@@ -265,7 +265,7 @@ func TestTimedOutTransactionIsPutAgain(t *testing.T) {
 		h := new(hooks)
 		cfg := k.exactlyOnce()
 		calls := 0
-		w := k.run(k.client(netclient.WithHooks(h)), cfg, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+		w := k.runWarm(cfg, h, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			if calls++; calls == 1 {
 				done := make(chan struct{})
 				tc.Produce(ctx, &kgo.Record{Topic: k.out, Value: []byte("torn")}, func(*kgo.Record, error) { close(done) })
@@ -301,9 +301,8 @@ func TestFailedPutCostsOthersNoDelivery(t *testing.T) {
 				cfg.CommitInterval, cfg.TransactionRecords, cfg.MaxBackoff = time.Hour, 20, 10*time.Millisecond
 				cfg.OnFatal, cfg.DeadLetterTopic = sharesink.RejectAndContinue, k.letters
 				cfg.Consumer["max.poll.records"] = "10"
-				k.produce(10)
 				puts, failed, deliveries := 0, 0, make(map[int32]bool)
-				w := k.run(k.client(netclient.WithHooks(h)), cfg, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+				w := k.runWarm(cfg, h, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 					if puts++; puts == 1 {
 						k.produce(10)
 					}
@@ -314,6 +313,7 @@ func TestFailedPutCostsOthersNoDelivery(t *testing.T) {
 					}
 					return k.mirror(ctx, tc, rs)
 				}}))
+				k.produce(10)
 				k.eventually(func() bool { return len(k.read(k.out)) == tt.left && len(h.of("put")) == tt.times }, "the others are copied")
 				require.NoError(k, w.stop())
 				require.Equal(k, once("out ", 0, tt.left), k.read(k.out))

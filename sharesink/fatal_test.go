@@ -214,15 +214,15 @@ func TestFailureNamesOnlyItsRecords(t *testing.T) {
 				} else {
 					cfg.OnFatal = sharesink.RejectAndContinue
 				}
-				k.produce(2)
 				h := new(hooks)
 				puts := 0
-				w := k.run(k.client(netclient.WithHooks(h)), cfg, only(&task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
+				w := k.runWarm(cfg, h, only(&task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 					if puts++; puts > 1 {
 						return nil
 					}
 					return sharesink.RecordErrors{rs[0]: sharesink.Retriable(errDown), rs[1]: errors.New("not JSON")}
 				}}))
+				k.produce(2)
 				k.eventually(func() bool { _, r, _ := h.sum(); return r == 1 }, "one is refused")
 				k.eventually(func() bool { a, _, _ := h.sum(); return a == 1 }, "the other is taken")
 				require.NoError(k, w.stop())

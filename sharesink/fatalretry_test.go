@@ -128,8 +128,8 @@ func TestDefaultSinkOutlastsTheDeliveryLimit(t *testing.T) {
 
 func TestDefaultSinkAcceptsTheRestOfABatch(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
+		w := k.runWarm(cfg, new(hooks), only(&task{put: k.mirrorBut(func(value string) bool { return value == "0" })}))
 		k.produce(5)
-		w := k.run(k.nc, cfg, only(&task{put: k.mirrorBut(func(value string) bool { return value == "0" })}))
 		k.eventually(func() bool { return len(k.read(k.out)) == 4 }, "the rest is mirrored")
 		k.produce(5)
 		k.eventually(func() bool { return len(k.read(k.out)) == 9 }, "later records are mirrored")

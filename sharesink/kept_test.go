@@ -170,11 +170,11 @@ func TestClusterFailuresUseUpNoDeliveries(t *testing.T) {
 			runOn(t, embedded, 1, func(k *kit) {
 				k.config("share.delivery.count.limit", "2")
 				nw, h := k.network(), new(hooks)
-				trouble(k, nw)
 				cfg := k.exactlyOnce()
 				cfg.MaxBackoff = 10 * time.Millisecond
-				k.produce(10) // before the worker is there: it is one Put, and one request to refuse
-				w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: k.mirror}))
+				w := k.runWarm(cfg, h, only(&task{put: k.mirror}), kgo.Dialer(nw.Dial))
+				trouble(k, nw)
+				k.produce(10) // it is one Put, and one request to refuse
 				k.eventually(func() bool { a, _, _ := h.sum(); return a == 10 }, "all are committed in the end")
 				require.NoError(k, w.stop())
 				require.Len(k, h.all(), 6)
@@ -187,7 +187,8 @@ func TestClusterFailuresUseUpNoDeliveries(t *testing.T) {
 
 func TestPutGetsMaxPollRecords(t *testing.T) {
 	bothModesOn(t, []backend{embedded}, func(k *kit, cfg sharesink.Config) {
-		k.produce(700)
+		const records = 1 + 17 + 289 + 700 // the first three Puts are smaller
+		k.produce(records)
 		cfg.Consumer["max.poll.records"] = "600"
 		most := 0
 		sink := &task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
@@ -195,7 +196,7 @@ func TestPutGetsMaxPollRecords(t *testing.T) {
 			return nil
 		}}
 		r := k.run(k.nc, cfg, only(sink))
-		k.eventually(func() bool { return sink.count() == 700 }, "all are taken")
+		k.eventually(func() bool { return sink.count() == records }, "all are taken")
 		require.NoError(k, r.stop())
 		require.Equal(k, 600, most)
 	})

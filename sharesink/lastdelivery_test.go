@@ -138,14 +138,20 @@ func TestStopSpendsNoLastDeliveryOnUnputRecords(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 		k.config("share.delivery.count.limit", "2")
 		cfg.DeadLetterTopic, cfg.StopTimeout = k.letters, 50*time.Millisecond
-		k.produce(3)
-		for _, want := range []int{3, 1} {
+		for i, want := range []int{3, 1} {
 			entered := make(chan int, 1)
-			w := k.run(k.nc, cfg, only(&bufferingTask{task: &task{put: func(ctx context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
+			newTask := only(&bufferingTask{task: &task{put: func(ctx context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 				entered <- len(rs)
 				<-ctx.Done()
 				return ctx.Err()
-			}}}))
+			}}})
+			var w *running
+			if i == 0 {
+				w = k.runWarm(cfg, new(hooks), newTask)
+				k.produce(3)
+			} else {
+				w = k.run(k.nc, cfg, newTask)
+			}
 			require.Equal(k, want, <-entered)
 			require.NoError(k, w.stop())
 		}
@@ -168,7 +174,7 @@ func TestStopReportsLastDeliveriesOfUnputRecords(t *testing.T) {
 		w := k.run(k.client(), cfg, only(&task{put: func(ctx context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			if rs[0].Offset == 0 {
 				k.produce(3)
-				k.nothingDelivered(opts...) // delivers them
+				k.deliver(3, opts...)
 				return nil
 			}
 			entered <- len(rs)
@@ -195,7 +201,7 @@ func TestStopPutsLastDeliveriesWhileItHasTime(t *testing.T) {
 		w := k.run(k.client(), cfg, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			if rs[0].Offset == 0 {
 				k.produce(3)
-				k.nothingDelivered(opts...) // delivers them
+				k.deliver(3, opts...)
 			} else {
 				entered <- struct{}{}
 				time.Sleep(500 * time.Millisecond) // the bubble's clock
@@ -220,14 +226,14 @@ func TestLockLostInTheLastDelivery(t *testing.T) {
 				k.config("share.record.lock.duration.ms", "2000")
 				nw, h := k.network(), new(hooks)
 				cfg.DeadLetterTopic, cfg.OnFatal = k.letters, sharesink.RejectAndContinue
-				k.produce(3)
-				w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
+				w := k.runWarm(cfg, h, only(&task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 					until := rs[0].AcquisitionDeadline()
 					nw.DownAll()
 					nw.UpAll()
 					k.eventually(func() bool { return time.Now().After(until) }, "the lock is over")
 					return result
-				}}))
+				}}), kgo.Dialer(nw.Dial))
+				k.produce(3)
 				k.eventually(func() bool { return len(k.read(k.letters)) == 3 }, "all are dead letters")
 				require.NoError(k, w.stop())
 				k.nothingLeft()
@@ -264,14 +270,14 @@ func TestDeliveryLimitIsKnownInAnOutage(t *testing.T) {
 		nw, h := k.network(), new(hooks)
 		cfg := k.atLeastOnce()
 		cfg.DeadLetterTopic = k.letters
-		k.produce(3)
-		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
+		w := k.runWarm(cfg, h, only(&task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			until := rs[0].AcquisitionDeadline()
 			nw.DownAll()
 			k.eventually(func() bool { return time.Now().After(until) }, "the lock is over")
 			time.AfterFunc(4*time.Second, nw.UpAll)
 			return sharesink.Retriable(errDown)
-		}}))
+		}}), kgo.Dialer(nw.Dial))
+		k.produce(3)
 		k.eventually(func() bool { return len(h.of("last delivery")) > 0 }, "the last delivery is reported")
 		require.NoError(k, w.stop())
 		require.Equal(k, once("", 0, 3), k.read(k.letters))
@@ -286,15 +292,9 @@ func TestUnknownOutcomeInTheLastDelivery(t *testing.T) {
 		k.config("share.delivery.count.limit", "2")
 		k.config("share.record.lock.duration.ms", "2000")
 		nw, h := k.network(), new(hooks)
-		unanswered := nw.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.CutBefore, Match: func(faultnet.Request) bool {
-			time.AfterFunc(0, nw.DownAll)
-			time.AfterFunc(7*time.Second, nw.UpAll)
-			return true
-		}})
 		cfg := k.exactlyOnce()
 		cfg.DeadLetterTopic = k.letters
-		k.produce(3)
-		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+		w := k.runWarm(cfg, h, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			if string(rs[0].Value) == "3" {
 				return k.mirror(ctx, tc, rs)
 			}
@@ -303,7 +303,13 @@ func TestUnknownOutcomeInTheLastDelivery(t *testing.T) {
 			nw.UpAll()
 			k.eventually(func() bool { return time.Now().After(until) }, "the lock is over")
 			return sharesink.Retriable(errDown)
-		}}))
+		}}), kgo.Dialer(nw.Dial))
+		unanswered := nw.Inject(faultnet.Fault{Key: int16(kmsg.EndTxn), Node: faultnet.Any, Action: faultnet.CutBefore, Match: func(faultnet.Request) bool {
+			time.AfterFunc(0, nw.DownAll)
+			time.AfterFunc(7*time.Second, nw.UpAll)
+			return true
+		}})
+		k.produce(3)
 		require.NoError(k, unanswered.WaitHits(k.ctx(), 1))
 		k.produce(1)
 		k.eventually(func() bool { return len(k.read(k.out)) == 1 }, "the next record is done")

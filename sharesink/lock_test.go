@@ -22,7 +22,6 @@ func TestLocksAreRenewedDuringPut(t *testing.T) {
 	each(t, func(k *kit) {
 		const lock = 3 * time.Second // a renewal may be late by a third of it
 		k.config("share.record.lock.duration.ms", "3000")
-		k.produce(3)
 		tk := &task{put: func(_ context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			first := rs[0].AcquisitionDeadline()
 			k.eventually(func() bool { return rs[0].AcquisitionDeadline().After(first.Add(lock)) }, "the locks move on")
@@ -30,7 +29,8 @@ func TestLocksAreRenewedDuringPut(t *testing.T) {
 		}}
 		other := new(task)
 		h := new(hooks)
-		w := k.run(k.client(netclient.WithHooks(h)), k.atLeastOnce(), only(tk))
+		w := k.runWarm(k.atLeastOnce(), h, only(tk))
+		k.produce(3)
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 3 }, "all is accepted")
 		w2 := k.run(k.nc, k.atLeastOnce(), only(other))
 		require.NoError(k, w.stop())
@@ -46,17 +46,17 @@ func TestLocksAreRenewedInATransaction(t *testing.T) {
 	runOn(t, embedded, 1, func(k *kit) {
 		const lock = 3 * time.Second // a renewal may be late by a third of it
 		k.config("share.record.lock.duration.ms", "3000")
-		k.produce(10)
 		h := new(hooks)
 		var slow atomic.Bool
 		slow.Store(true)
-		w := k.run(k.client(netclient.WithHooks(h)), k.exactlyOnce(), only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+		w := k.runWarm(k.exactlyOnce(), h, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			if slow.Swap(false) {
 				first := rs[0].AcquisitionDeadline()
 				k.eventually(func() bool { return rs[0].AcquisitionDeadline().After(first.Add(lock)) }, "the locks move on")
 			}
 			return k.mirror(ctx, tc, rs)
 		}}))
+		k.produce(10)
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 10 }, "all is committed")
 		require.NoError(k, w.stop())
 		require.Equal(k, once("out ", 0, 10), k.read(k.out))
@@ -67,7 +67,6 @@ func TestLocksAreRenewedInATransaction(t *testing.T) {
 func TestLeaderMovesBeforeTheCommit(t *testing.T) {
 	runOn(t, embedded, 1, func(k *kit) {
 		require.NoError(k, k.emb.MoveLeader(k.in, 0, 0))
-		k.produce(5)
 		h := new(hooks)
 		moved := false
 		tk := &task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
@@ -79,7 +78,8 @@ func TestLeaderMovesBeforeTheCommit(t *testing.T) {
 			}
 			return k.mirror(ctx, tc, rs)
 		}}
-		w := k.run(k.client(netclient.WithHooks(h)), k.exactlyOnce(), only(tk))
+		w := k.runWarm(k.exactlyOnce(), h, only(tk))
+		k.produce(5)
 		k.eventually(func() bool { a, _, _ := h.sum(); return a >= 5 }, "all is accepted in the end")
 		require.NoError(k, w.stop())
 		require.Equal(k, once("out ", 0, 5), k.read(k.out))

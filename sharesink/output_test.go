@@ -24,12 +24,12 @@ import (
 
 func TestInputOfFailedOutputIsPutAgain(t *testing.T) {
 	each(t, func(k *kit) {
-		k.produce(3)
 		h := new(hooks)
 		nw := k.network()
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		tk := &task{put: k.mirror}
-		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), k.atLeastOnce(), only(tk))
+		w := k.runWarm(k.atLeastOnce(), h, only(tk), kgo.Dialer(nw.Dial))
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+		k.produce(3)
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 3 }, "all is accepted in the end")
 		require.NoError(k, w.stop())
 		require.Equal(k, 1, refuse.Hits())
@@ -70,12 +70,13 @@ func TestInputOfTooLargeOutputIsRejected(t *testing.T) {
 
 func TestMissingOutputTopicEndsTheWorker(t *testing.T) {
 	bothModes(t, func(k *kit, cfg sharesink.Config) {
-		k.produce(3)
 		h := new(hooks)
-		err := k.run(k.client(netclient.WithHooks(h)), cfg, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+		w := k.runWarm(cfg, h, only(&task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			tc.Produce(ctx, &kgo.Record{Topic: "no-" + k.out}, nil)
 			return nil
-		}})).wait()
+		}}))
+		k.produce(3)
+		err := w.wait()
 		require.ErrorIs(k, err, kerr.UnknownTopicOrPartition)
 		var se *sharesink.Error
 		require.ErrorAs(k, err, &se)
@@ -138,12 +139,12 @@ func TestOutputOfAnEarlierPut(t *testing.T) {
 
 func TestOutputOutageUsesUpNoDeliveries(t *testing.T) {
 	runOn(t, embedded, 1, func(k *kit) {
-		k.produce(3)
 		nw := k.network()
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Times: 8, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		cfg := k.atLeastOnce()
 		cfg.MaxBackoff = 50 * time.Millisecond
-		w := k.run(k.client(kgo.Dialer(nw.Dial)), cfg, only(&task{put: k.mirror}))
+		w := k.runWarm(cfg, new(hooks), only(&task{put: k.mirror}), kgo.Dialer(nw.Dial))
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Times: 8, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+		k.produce(3)
 		k.eventually(func() bool { return len(k.read(k.out)) == 3 }, "all are copied")
 		require.NoError(k, w.stop())
 		require.Equal(k, 8, refuse.Hits())
@@ -156,9 +157,7 @@ func TestErrorOfTheTransactionRejectsNothing(t *testing.T) {
 	for _, where := range []string{"put", "flush"} {
 		t.Run(where, func(t *testing.T) {
 			runOn(t, embedded, 1, func(k *kit) {
-				k.produce(6)
 				nw, h := k.network(), new(hooks)
-				refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 				write := func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 					errs := make(chan error, len(rs))
 					for _, r := range rs {
@@ -175,7 +174,9 @@ func TestErrorOfTheTransactionRejectsNothing(t *testing.T) {
 				if where == "flush" {
 					tk = &bufferingTask{task: new(task), flush: write}
 				}
-				w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), k.exactlyOnce(), only(tk))
+				w := k.runWarm(k.exactlyOnce(), h, only(tk), kgo.Dialer(nw.Dial))
+				refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+				k.produce(6)
 				k.eventually(func() bool { a, _, _ := h.sum(); return a == 6 }, "all is accepted in the end")
 				require.NoError(k, w.stop())
 				require.Equal(k, 1, refuse.Hits())
@@ -192,9 +193,7 @@ func TestErrorOfTheTransactionRejectsNothing(t *testing.T) {
 // without their output.
 func TestOutputFailsBeforeTheNextPut(t *testing.T) {
 	runOn(t, embedded, 1, func(k *kit) {
-		k.produce(3)
 		nw, h := k.network(), new(hooks)
-		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
 		deliveries := int32(0)
 		tk := &task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			written := make(chan struct{}, len(rs))
@@ -209,7 +208,9 @@ func TestOutputFailsBeforeTheNextPut(t *testing.T) {
 		}}
 		cfg := k.exactlyOnce()
 		cfg.CommitInterval = 2 * time.Second
-		w := k.run(k.client(kgo.Dialer(nw.Dial), netclient.WithHooks(h)), cfg, only(tk))
+		w := k.runWarm(cfg, h, only(tk), kgo.Dialer(nw.Dial))
+		refuse := nw.Inject(faultnet.Fault{Key: int16(kmsg.Produce), Match: isOutput, Node: faultnet.Any, Action: faultnet.Answer, Code: kerr.InvalidRequiredAcks.Code})
+		k.produce(3)
 		k.eventually(func() bool { return tk.count() == 3 }, "the first Put")
 		k.produce(3)
 		k.eventually(func() bool { a, _, _ := h.sum(); return a == 6 }, "all is accepted in the end")
@@ -278,10 +279,10 @@ func TestTaskProducesTheRecordsItWasGiven(t *testing.T) {
 		cfg.DeadLetterTopic = k.letters
 		// Records in the output move the offsets on, so that a mix-up would show.
 		require.NoError(k, k.raw.ProduceSync(k.ctx(), &kgo.Record{Topic: k.out, Value: []byte("old")}, &kgo.Record{Topic: k.out, Value: []byte("old")}).FirstErr())
-		k.produce(10)
 		h := new(hooks)
 		f := &forwarder{k: k, seven: errors.New("bad value")}
-		w := k.run(k.client(netclient.WithHooks(h)), cfg, only(f))
+		w := k.runWarm(cfg, h, only(f))
+		k.produce(10)
 		k.eventually(func() bool { a, r, _ := h.sum(); return a == 9 && r == 1 }, "all are settled")
 		require.NoError(k, w.stop())
 		require.Empty(k, f.given, "each comes as it was read")
@@ -329,7 +330,7 @@ func TestBatchIsRetriedIfProduceRejectsOutputThatHasAPromise(t *testing.T) {
 func TestSinkWritesWhatWasProducedForAFailedRecord(t *testing.T) {
 	t.Parallel()
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
-		e.Write("garbage", "tea")
+		e.Write("water", "garbage", "tea") // the first record gets a Put of its own, and the others share one
 		cfg := exactlyOnceSink()
 		cfg.DeadLetterTopic = "bad-orders"
 		sink := sinkOf(e, cfg, &task{put: func(ctx context.Context, tc sharesink.TaskContext, orders []*shareconsumer.Record) error {
@@ -345,7 +346,7 @@ func TestSinkWritesWhatWasProducedForAFailedRecord(t *testing.T) {
 			return bad
 		}})
 		require.NoError(t, sink(e.Within(10*time.Second), e.Client))
-		e.RequireCommitted("invoices", bubble.IfFollowed(isFollowed, []string{"tea"}, []string{"garbage", "tea"})...)
+		e.RequireCommitted("invoices", bubble.IfFollowed(isFollowed, []string{"water", "tea"}, []string{"water", "garbage", "tea"})...)
 		e.RequireCommitted("bad-orders", "garbage")
 	})
 }

@@ -49,7 +49,8 @@ func TestTolerantSinkThatNamesBadRecordsOutlastsAPartialOutage(t *testing.T) {
 			map[string]string{"name": "table", "topics": "orders", "errors.tolerance": "all"})
 		require.NoError(t, err)
 		e.StartAtEarliest(cfg.Group)
-		e.Write("garbage", "tea", "on the failed shard", "cake")
+		// The first record gets a Put of its own, and the others share one.
+		e.Write("water", "garbage", "tea", "on the failed shard", "cake")
 		recovery := time.Now().Add(10 * time.Minute)
 		var stored []string
 		dataErrors := 0
@@ -73,7 +74,7 @@ func TestTolerantSinkThatNamesBadRecordsOutlastsAPartialOutage(t *testing.T) {
 		worker, err := sharesink.New(e.Client, cfg, func() sharesink.Task { return table })
 		require.NoError(t, err)
 		require.NoError(t, worker.Run(e.Within(11*time.Minute)))
-		require.Equal(t, []string{"tea", "cake", "on the failed shard"}, stored)
+		require.Equal(t, []string{"water", "tea", "cake", "on the failed shard"}, stored)
 		require.Equal(t, 2, dataErrors, "the bad record fails in its batch and alone")
 	})
 }

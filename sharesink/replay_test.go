@@ -55,8 +55,8 @@ func TestReplayForAnotherGroupDoesNotFailWithItsBatch(t *testing.T) {
 			bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 				cfg.DeadLetterTopic, cfg.OnFatal = k.letters, sharesink.RejectAndContinue
 				h := new(hooks)
+				w := k.runWarm(cfg, h, newTask)
 				k.replayFor("other", k.name, "other")
-				w := k.run(k.client(netclient.WithHooks(h)), cfg, newTask)
 				k.eventually(func() bool { a, r, _ := h.sum(); return a == 2 && r == 1 }, "only one is rejected")
 				require.NoError(k, w.stop())
 				require.Equal(k, once("", 1, 2), k.read(k.letters))

@@ -104,13 +104,22 @@ func eachTolerant(t *testing.T, partitions int, test func(*tolerant)) {
 
 func (s *tolerant) start(write putFunc) {
 	s.Helper()
-	newTask := func() sharesink.Task {
+	s.worker = s.run(s.client(netclient.WithHooks(&s.hooks), kgo.WithLogger(&s.log)), s.cfg, s.newTask(write))
+}
+
+// startWarm is start with [kit.runWarm].
+func (s *tolerant) startWarm(write putFunc) {
+	s.Helper()
+	s.worker = s.runWarm(s.cfg, &s.hooks, s.newTask(write), kgo.WithLogger(&s.log))
+}
+
+func (s *tolerant) newTask(write putFunc) func() sharesink.Task {
+	return func() sharesink.Task {
 		if s.inFlush {
 			return &bufferingTask{task: new(task), flush: write}
 		}
 		return &task{put: write}
 	}
-	s.worker = s.run(s.client(netclient.WithHooks(&s.hooks), kgo.WithLogger(&s.log)), s.cfg, newTask)
 }
 
 // requireAfter waits, and then requires the totals of accepted and discarded records.
@@ -245,8 +254,8 @@ func TestDeadLettersAreNotLoggedAsDiscarded(t *testing.T) {
 func TestRetryForYieldsToStopWorker(t *testing.T) {
 	eachTolerant(t, 1, func(s *tolerant) {
 		s.cfg.OnFatal = sharesink.StopWorker
+		s.startWarm((&bulkStore{isPoison: between(3, 4)}).write)
 		s.produce(10)
-		s.start((&bulkStore{isPoison: between(3, 4)}).write)
 		for range 10 {
 			time.Sleep(30 * time.Second) // the bubble's clock
 			s.produce(1)

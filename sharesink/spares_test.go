@@ -349,8 +349,7 @@ func TestFullDiskOfAQuietSinkDiscardsARecordUnlessItsErrorIsRetriable(t *testing
 func TestPutThatWritesPartOfABatchHasStoredRecordsReportedAsDiscarded(t *testing.T) {
 	followedAndIgnored(t, func(s *tolerant, isFollowed bool) {
 		db := &bulkStore{isPoison: between(3, 4)}
-		s.produceInBatches(40)
-		s.start(func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
+		s.startWarm(func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			if isFollowed {
 				return db.insert(ctx, tc, rs)
 			}
@@ -361,6 +360,7 @@ func TestPutThatWritesPartOfABatchHasStoredRecordsReportedAsDiscarded(t *testing
 			}
 			return nil
 		})
+		s.produceInBatches(40)
 		for range 24 { // a discard needs the success of another record
 			time.Sleep(10 * time.Second) // the bubble's clock
 			s.produce(1)

@@ -18,14 +18,14 @@ import (
 func TestStopWaitsForPut(t *testing.T) {
 	bothModes(t, func(k *kit, cfg sharesink.Config) {
 		cfg.StopTimeout, cfg.CommitInterval = 20*time.Second, time.Hour
-		k.produce(5)
 		entered, leave := make(chan struct{}), make(chan struct{})
 		tk := &task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			close(entered)
 			<-leave
 			return k.mirror(ctx, tc, rs)
 		}}
-		w := k.run(k.nc, cfg, only(tk))
+		w := k.runWarm(cfg, new(hooks), only(tk))
+		k.produce(5)
 		<-entered
 		w.cancel()
 		close(leave)
@@ -39,7 +39,6 @@ func TestStopWaitsForPut(t *testing.T) {
 func TestStopReleasesUnfinishedRecordsAtOnce(t *testing.T) {
 	bothModes(t, func(k *kit, cfg sharesink.Config) {
 		cfg.StopTimeout = 50 * time.Millisecond
-		k.produce(5)
 		entered := make(chan struct{})
 		h := new(hooks)
 		tk := &task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
@@ -50,12 +49,14 @@ func TestStopReleasesUnfinishedRecordsAtOnce(t *testing.T) {
 			<-ctx.Done()
 			return ctx.Err()
 		}}
-		w := k.run(k.client(netclient.WithHooks(h)), cfg, only(tk))
+		w := k.runWarm(cfg, h, only(tk))
+		k.produce(5)
 		<-entered
 		require.NoError(k, w.stop())
 		require.Equal(k, 1, tk.stopped)
 		require.Len(k, h.of("put"), 1)
 		require.False(k, h.of("put")[0].Fatal)
+		require.Equal(k, 5, h.of("put")[0].Records)
 		require.Empty(k, k.read(k.out))
 
 		began := time.Now()
@@ -73,7 +74,6 @@ func TestStopReleasesUnfinishedRecordsAtOnce(t *testing.T) {
 func TestStopCommitsWhatPutHasTaken(t *testing.T) {
 	bothModes(t, func(k *kit, cfg sharesink.Config) {
 		cfg.StopTimeout, cfg.CommitInterval = 50*time.Millisecond, time.Hour
-		k.produce(10)
 		entered := make(chan struct{})
 		first := &task{put: func(ctx context.Context, tc sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			if err := k.mirror(ctx, tc, rs[:len(rs)-1]); err != nil {
@@ -84,11 +84,13 @@ func TestStopCommitsWhatPutHasTaken(t *testing.T) {
 			return sharesink.RecordErrors{rs[len(rs)-1]: ctx.Err()}
 		}}
 		h := new(hooks)
-		w := k.run(k.client(netclient.WithHooks(h)), cfg, only(first))
+		w := k.runWarm(cfg, h, only(first))
+		k.produce(10)
 		<-entered
 		require.NoError(k, w.stop())
 		require.Len(k, h.of("put"), 1)
 		require.Equal(k, 1, h.of("put")[0].Records)
+		require.Equal(k, once("out ", 0, 9), k.read(k.out))
 
 		cfg.StopTimeout, cfg.CommitInterval = 0, 0
 		w2 := k.run(k.nc, cfg, only(&task{put: k.mirror}))
@@ -102,7 +104,6 @@ func TestStopCommitsWhatPutHasTaken(t *testing.T) {
 func TestStopFlushesWhatPutHasTaken(t *testing.T) {
 	bothModesOn(t, onlyEmbedded, func(k *kit, cfg sharesink.Config) {
 		cfg.StopTimeout, cfg.CommitInterval = 50*time.Millisecond, time.Hour
-		k.produce(10)
 		entered := make(chan struct{})
 		put := func(ctx context.Context, _ sharesink.TaskContext, rs []*shareconsumer.Record) error {
 			close(entered)
@@ -115,7 +116,8 @@ func TestStopFlushesWhatPutHasTaken(t *testing.T) {
 			}
 			return k.mirror(ctx, tc, rs[:len(rs)-1])
 		}
-		w := k.run(k.nc, cfg, only(&bufferingTask{task: &task{put: put}, flush: flush}))
+		w := k.runWarm(cfg, new(hooks), only(&bufferingTask{task: &task{put: put}, flush: flush}))
+		k.produce(10)
 		<-entered
 		require.NoError(k, w.stop())
 		require.Equal(k, once("out ", 0, 9), k.read(k.out))
