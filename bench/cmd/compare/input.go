@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/bench/internal/setup"
+	"github.com/ktxn/ktxn/bench/internal/topic"
 	"github.com/ktxn/ktxn/bench/internal/worker"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
@@ -24,48 +25,44 @@ const (
 )
 
 // backlog describes an input that rows can share. Its records take the keys in turn.
-type backlog struct{ records, keys, partitions int }
+type backlog struct {
+	records, partitions int
+	keys                int // 0 for records without a key
+	size                int // of a value
+	batch               int // records in each producer batch; 0 leaves the batches to kgo
+}
 
-func (b backlog) load(ctx context.Context, job worker.Job, topic string) error {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(job.Brokers...), kgo.DefaultProduceTopic(topic), kgo.MaxBufferedRecords(50_000))
+// fill writes the backlog to an empty topic.
+func (b backlog) fill(ctx context.Context, brokers []string, input *topic.Topic) error {
+	if b.batch == 0 {
+		return b.load(ctx, brokers, input.Name)
+	}
+	values := slices.Collect(slices.Chunk(setup.Payload(), b.size))
+	return input.WriteBatches(ctx, b.records/b.batch, b.batch, func(n int) (key, value []byte) { return b.key(n), values[n%len(values)] })
+}
+
+// load appends the backlog to a topic with a kgo producer.
+func (b backlog) load(ctx context.Context, brokers []string, topic string) error {
+	cl, err := kgo.NewClient(kgo.SeedBrokers(brokers...), kgo.DefaultProduceTopic(topic), kgo.MaxBufferedRecords(50_000))
 	if err != nil {
 		return err
 	}
 	defer cl.Close()
-	values := slices.Collect(slices.Chunk(setup.Payload(), job.Size))
+	values := slices.Collect(slices.Chunk(setup.Payload(), b.size))
 	var loaded kgo.FirstErrPromise
 	for i := range b.records {
 		// With a fixed step, each key would have only two values, which compress too well.
 		value := values[(i+i/len(values))%len(values)]
-		cl.Produce(ctx, kgo.KeySliceRecord(strconv.AppendInt(nil, int64(i%b.keys), 10), value), loaded.Promise())
+		cl.Produce(ctx, kgo.KeySliceRecord(b.key(i), value), loaded.Promise())
 	}
 	return loaded.Err()
 }
 
-// loadBatches writes the input of a Share or Bill row. A broker hands out whole batches, so each batch has the
-// records of one transaction. The batches take the partitions in turn.
-func loadBatches(ctx context.Context, job worker.Job, batches int) error {
-	cl, err := kgo.NewClient(kgo.SeedBrokers(job.Brokers...), kgo.DefaultProduceTopic(job.Input),
-		kgo.ManualFlushing(), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ProducerBatchCompression(kgo.NoCompression()))
-	if err != nil {
-		return err
+func (b backlog) key(record int) []byte {
+	if b.keys == 0 {
+		return nil
 	}
-	defer cl.Close()
-	values := slices.Collect(slices.Chunk(setup.Payload(), job.Size))
-	for first := 0; first < batches; first += job.Partitions {
-		var loaded kgo.FirstErrPromise
-		for i := range min(job.Partitions, batches-first) * job.Records {
-			value := values[(first*job.Records+i)%len(values)]
-			cl.Produce(ctx, &kgo.Record{Value: value, Partition: int32(i / job.Records)}, loaded.Promise())
-		}
-		if err := cl.Flush(ctx); err != nil {
-			return err
-		}
-		if err := loaded.Err(); err != nil {
-			return err
-		}
-	}
-	return nil
+	return strconv.AppendInt(nil, int64(record%b.keys), 10)
 }
 
 // prepare leaves job.IDs transactions of one record open, and lists them in job.Prepared.

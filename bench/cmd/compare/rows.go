@@ -18,6 +18,7 @@ type row struct {
 	setting      setting
 	sides        []side // ktxn is the first
 	partitions   int
+	queue        backlog // the input of a Drain job
 	rounds       int
 	isHeadline   bool
 	freshProcess bool // each job gets a new worker
@@ -89,11 +90,13 @@ func allRows() []row {
 			heap(1_000_000), heap(10_000_000),
 		),
 		near.apply(steadyRows()...),
+		near.apply(queueRows()...),
 		far.apply(
 			manyIDs(1, time.Second, kgoClients).headline(),
 			manyIDs(64, time.Second, kgoClients).headline(),
 			pool(16, 2, "kgo, 2 clients each").headline(),
 			loop(10), loop(500).headline(), loop(10_000),
+			farQueueLoop(),
 		),
 		sixNear.apply(
 			loop(500).rekeyed().headline(),

@@ -174,6 +174,9 @@ func (r *runner) runJob(ctx context.Context, t *trial, side int, profile string)
 	if job.Kind == worker.Count {
 		return s.countAndCheck(ctx, p, job)
 	}
+	if job.Kind == worker.Drain {
+		return s.drainAndCheck(ctx, p, job)
+	}
 	sample, err := p.do(ctx, job)
 	if err != nil {
 		return worker.Sample{}, err

@@ -61,7 +61,9 @@ func (r *runner) setUp(ctx context.Context, t *trial, rounds int) (err error) {
 	case worker.Publish:
 		return t.createLedgers(limited)
 	case worker.Copy, worker.Count:
-		return r.useBacklog(limited, t)
+		return r.useBacklog(limited, t, t.keyedBacklog())
+	case worker.Drain:
+		return r.setUpQueue(limited, t)
 	case worker.Restore:
 		return r.setUpRestore(limited, t)
 	case worker.Follow:
@@ -95,15 +97,20 @@ func (t *trial) createTopic(ctx context.Context) (*topic.Topic, error) {
 	return created, err
 }
 
-func (r *runner) useBacklog(ctx context.Context, t *trial) error {
-	b := backlog{cmp.Or(t.job.Backlog, backlogRecords), cmp.Or(t.job.Keys, backlogKeys), t.partitions}
+// keyedBacklog returns the input of a loop in a consumer group.
+func (r row) keyedBacklog() backlog {
+	return backlog{records: cmp.Or(r.job.Backlog, backlogRecords), keys: cmp.Or(r.job.Keys, backlogKeys), partitions: r.partitions, size: r.job.Size}
+}
+
+// useBacklog makes b the input of a trial, and writes it unless an earlier row has.
+func (r *runner) useBacklog(ctx context.Context, t *trial, b backlog) error {
 	if r.backlogs[b] == nil {
 		log.Println("writing the input of the loops")
-		created, err := topic.Create(ctx, r.brokers, t.partitions)
+		created, err := topic.Create(ctx, r.brokers, b.partitions)
 		if err != nil {
 			return err
 		}
-		if err := b.load(ctx, t.job, created.Name); err != nil {
+		if err := b.fill(ctx, r.brokers, created); err != nil {
 			return errors.Join(err, created.Delete(ctx))
 		}
 		r.backlogs[b] = created
@@ -126,7 +133,9 @@ func (t *trial) setUpShare(ctx context.Context, batches int) error {
 		return err
 	}
 	t.job.Input = input.Name
-	return loadBatches(ctx, t.job, batches)
+	// Each batch has the records of one transaction.
+	b := backlog{records: batches * t.job.Records, partitions: t.partitions, size: t.job.Size, batch: t.job.Records}
+	return b.fill(ctx, t.job.Brokers, input)
 }
 
 func (t *trial) createClaimLogs(ctx context.Context, nc *netclient.Client) error {

@@ -23,6 +23,8 @@ func (r Row) cost(s worker.Sample) float64 {
 		return s.P50.Seconds()
 	case CPU:
 		return s.CPU.Seconds() / s.Wall.Seconds()
+	case UnitCPU:
+		return s.CPU.Seconds() / r.units(s)
 	}
 	return s.Wall.Seconds() / r.units(s)
 }

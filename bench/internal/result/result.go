@@ -23,6 +23,8 @@ const (
 	Latency    Metric = "latency" // the median of the records
 	// CPU is the CPU time per second of a loop that keeps up with its input.
 	CPU Metric = "cpu"
+	// UnitCPU is the CPU time of one unit.
+	UnitCPU Metric = "unit_cpu"
 	// Bytes is Memory for amounts far below a kilobyte.
 	Bytes Metric = "bytes"
 	// Connections is the largest number of connections to one broker. It has no rounds and no ratio.

@@ -121,3 +121,10 @@ func TestPlotLabelsEachRatio(t *testing.T) {
 	require.Contains(t, string(svg), "2.00 × kgo")
 	require.Contains(t, string(svg), "0.50 × Java")
 }
+
+func TestUnitCPUComparesCPUTimePerUnit(t *testing.T) {
+	ours := side("ktxn", 200_000)
+	ours.Samples[0].CPU = 4 * time.Second
+	table := result.ShortTable([]result.Row{row("cpu", result.UnitCPU, ours, side("kgo", 100_000))})
+	require.Contains(t, table, "| **0.50** (0.50 to 0.50) | 20.0 / 10.0 µs |")
+}

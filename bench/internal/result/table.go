@@ -115,6 +115,8 @@ func (r Row) cells(peer Side) []string {
 	case CPU:
 		metric, cpu = both(func(s worker.Sample) float64 { return r.cost(s) * 100 })+"% of a core", ""
 		requests = both(func(s worker.Sample) float64 { return float64(s.Requests) / s.Wall.Seconds() })
+	case UnitCPU:
+		metric, cpu = cpu+" µs", ""
 	case RecordRate:
 		metric = both(func(s worker.Sample) float64 { return r.rate(s) / 1e6 }) + " M records/s"
 	default:

@@ -58,6 +58,23 @@ func (t *Topic) stableEnds(ctx context.Context) (map[int32]int64, error) {
 // Check reads the whole topic with read_committed. It fails unless no transaction is open
 // and the record count matches exactly, with every record transactional and size bytes long.
 func (t *Topic) Check(ctx context.Context, records, size int) error {
+	return t.check(ctx, records, size, func(*kgo.Record) error { return nil })
+}
+
+// CheckOnce is Check for the copy of an input whose keys all differ. It also fails if a key occurs twice.
+// The count alone would miss that, because a worker that commits a record twice also reports it twice.
+func (t *Topic) CheckOnce(ctx context.Context, records, size int) error {
+	seen := make(map[string]bool, records)
+	return t.check(ctx, records, size, func(r *kgo.Record) error {
+		if seen[string(r.Key)] {
+			return fmt.Errorf("key %q was committed twice", r.Key)
+		}
+		seen[string(r.Key)] = true
+		return nil
+	})
+}
+
+func (t *Topic) check(ctx context.Context, records, size int, checkRecord func(*kgo.Record) error) error {
 	found := 0
 	err := t.read(ctx, func(r *kgo.Record) error {
 		switch {
@@ -67,7 +84,7 @@ func (t *Topic) Check(ctx context.Context, records, size int) error {
 			return fmt.Errorf("offset %d of partition %d has %d bytes, want %d", r.Offset, r.Partition, len(r.Value), size)
 		}
 		found++
-		return nil
+		return checkRecord(r)
 	})
 	if err == nil && found != records {
 		return fmt.Errorf("read %d committed records, want %d", found, records)

@@ -52,6 +52,25 @@ func TestCheckWantsExactlyTheCommittedRecords(t *testing.T) {
 	require.ErrorContains(t, tp.Check(t.Context(), 4, 100), "has 3 bytes, want 100")
 }
 
+func TestCheckOnceWantsEachCommittedKeyOnce(t *testing.T) {
+	tp, cl := newTopic(t, kgo.TransactionalID("a"), kgo.RecordPartitioner(kgo.ManualPartitioner()))
+	write := func(key string, partition int32, end kgo.TransactionEndTry) {
+		require.NoError(t, cl.BeginTransaction())
+		require.NoError(t, cl.ProduceSync(t.Context(), &kgo.Record{Key: []byte(key), Value: []byte("one"), Partition: partition}).FirstErr())
+		require.NoError(t, cl.EndTransaction(t.Context(), end))
+		require.NoError(t, tp.AwaitMarkers(t.Context()))
+	}
+	write("1", 0, kgo.TryAbort)
+	write("1", 0, kgo.TryCommit)
+	write("2", 0, kgo.TryCommit)
+	require.NoError(t, tp.CheckOnce(t.Context(), 2, 3), "an aborted copy is no duplicate")
+	require.EqualError(t, tp.CheckOnce(t.Context(), 3, 3), "read 2 committed records, want 3")
+
+	write("1", 1, kgo.TryCommit)
+	require.NoError(t, tp.Check(t.Context(), 3, 3))
+	require.EqualError(t, tp.CheckOnce(t.Context(), 3, 3), `key "1" was committed twice`)
+}
+
 func TestCheckFindsAnOpenTransaction(t *testing.T) {
 	cluster := newCluster(t)
 	tp, cl := newTopicOn(t, cluster, kgo.TransactionalID("a"))

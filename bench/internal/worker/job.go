@@ -41,6 +41,8 @@ const (
 	Share Kind = "share"
 	// Bill is like Copy, but in a share group with a claim log, and on a pool of IDs sessions.
 	Bill Kind = "bill"
+	// Drain is like Copy, but in the new share group Group, which has IDs members.
+	Drain Kind = "drain"
 	// Count is like Copy, but counts the records of each key, with Topic as the changelog.
 	Count Kind = "count"
 	// Fill counts all of Input, and measures nothing.
@@ -60,6 +62,15 @@ const (
 	SharedCommits CommitMode = iota // concurrent calls share a transaction
 	CommitPerCall                   // each call has its own, on one of the job's IDs
 	NoCommits                       // the writes are not atomic
+)
+
+// API says which part of ktxn a member of a Drain job uses.
+type API int
+
+const (
+	LoopAPI     API = iota // txnloop
+	SinkAPI                // sharesink, exactly once
+	ConsumerAPI            // shareconsumer and a pool, like the README's worker
 )
 
 // Job is one measurement of one client.
@@ -125,7 +136,8 @@ type Job struct {
 	CommitEvery time.Duration `json:"commit_every"` // if not 0, txnloop.CommitEvery for a Follow that counts
 	BatchWait   time.Duration `json:"batch_wait"`   // if not 0, txnloop.BatchWait
 	FetchWait   time.Duration `json:"fetch_wait"`   // if not 0, kgo.FetchMaxWait, with a kgo.FetchMinBytes of 256 KiB
-	Shared      bool          `json:"shared"`       // Follow joins the share group Group instead of a new consumer group
+	Shared      bool          `json:"shared"`       // the loop joins the share group Group instead of a new consumer group
+	API         API           `json:"api"`          // for Drain
 
 	Transactions int    `json:"transactions"`
 	ClaimLog     string `json:"claim_log"` // if empty, a share group acknowledges after the commit

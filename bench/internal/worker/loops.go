@@ -13,7 +13,7 @@ import (
 // loopTimeout fails a job whose loop does not commit.
 const loopTimeout = 30 * time.Second
 
-// loop is a running Copier, Counter or Biller.
+// loop is a running Copier, Counter or Biller, or all members of a Drainer.
 type loop struct {
 	meter    Meter
 	reported int // records that are in earlier samples
@@ -114,6 +114,15 @@ func (w *worker) newLoop(job Job) (run func(context.Context, *Meter) error, _ er
 			return nil, errors.New("this client cannot count")
 		}
 		return func(ctx context.Context, m *Meter) error { return counter.Count(ctx, job, m) }, nil
+	}
+	if job.Kind == Drain {
+		drainer, ok := w.client.(Drainer)
+		if !ok {
+			return nil, errors.New("this client cannot drain a share group")
+		}
+		return func(ctx context.Context, m *Meter) error {
+			return Each(job.IDs, job.IDs, func(i int) error { return drainer.Drain(ctx, job, fmt.Sprintf("%s-%d", job.Group, i), m) })
+		}, nil
 	}
 	w.groups++
 	group := fmt.Sprintf("%s-%d", job.Prefix, w.groups)

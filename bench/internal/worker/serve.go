@@ -46,6 +46,13 @@ type Biller interface {
 	Bill(ctx context.Context, group string, m *Meter) error
 }
 
+// Drainer is a Client that can copy a backlog as one of several members of a share group.
+type Drainer interface {
+	// Drain is like [Copier.Copy] for one member of job.Group. The member has connections of its own, as a
+	// process would have. Its transactional IDs start with id, unless the client chooses them.
+	Drain(ctx context.Context, job Job, id string, m *Meter) error
+}
+
 // Main is the main function of a worker. It calls connect once, with the first job.
 func Main(connect func(Job) (Client, error)) {
 	if err := Serve(context.Background(), os.Stdin, os.Stdout, connect); err != nil {
@@ -116,7 +123,7 @@ func (w *worker) do(ctx context.Context, job Job) (_ Sample, err error) {
 		return w.commit(ctx, job)
 	case Idle:
 		return w.idle(ctx, job)
-	case Copy, Count, Bill:
+	case Copy, Count, Bill, Drain:
 		return w.copy(ctx, job)
 	case Fill:
 		return w.fill(ctx, job)

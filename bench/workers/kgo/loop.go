@@ -23,7 +23,7 @@ func (c *client) Copy(ctx context.Context, group string, m *worker.Meter) error 
 	job := &c.job
 	opts := append(slices.Clone(c.opts), kgo.WithHooks(kgoopts.RequestHook{Meter: m}))
 	if job.Shared {
-		return copyShared(ctx, job, opts, m)
+		return copyShared(ctx, job, job.Group, opts, m)
 	}
 	s, err := kgo.NewGroupTransactSession(append(opts, kgo.TransactionalID(group),
 		kgo.ConsumerGroup(group), kgo.ConsumeTopics(job.Input), kgo.FetchIsolationLevel(kgo.ReadCommitted()))...)

@@ -11,15 +11,19 @@ import (
 	"github.com/ktxn/ktxn/bench/internal/worker"
 )
 
+func (c *client) Drain(ctx context.Context, job worker.Job, id string, m *worker.Meter) error {
+	return copyShared(ctx, &job, id, append(slices.Clone(c.opts), kgo.DefaultProduceTopic(job.Topic)), m)
+}
+
 // copyShared makes each poll of a share group a transaction. It acknowledges the records after the commit, so it
 // copies them at least once.
-func copyShared(ctx context.Context, job *worker.Job, opts []kgo.Opt, m *worker.Meter) error {
+func copyShared(ctx context.Context, job *worker.Job, id string, opts []kgo.Opt, m *worker.Meter) error {
 	consumer, err := kgo.NewClient(append(slices.Clone(opts), kgo.ShareGroup(job.Group), kgo.ConsumeTopics(job.Input))...)
 	if err != nil {
 		return err
 	}
 	defer consumer.Close()
-	producer, err := kgo.NewClient(append(slices.Clone(opts), kgo.TransactionalID(job.Group))...)
+	producer, err := kgo.NewClient(append(slices.Clone(opts), kgo.TransactionalID(id))...)
 	if err != nil {
 		return err
 	}
