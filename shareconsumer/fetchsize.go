@@ -1,7 +1,10 @@
 package shareconsumer
 
 import (
+	"cmp"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/share/locksize"
 )
@@ -11,6 +14,7 @@ type supply struct {
 	round      locksize.Round // that with the member's largest share, in the last response with new records
 	largeAt    time.Time      // when a round was last large
 	crowdedAt  time.Time      // when a round was last crowded
+	batch      int            // the records of the largest batch in the last response that had any
 	hasBacklog bool           // the last response was nearly of the largest default size
 	refetches  int            // how many fetches in a row have returned early, since a Poll last got a record
 }
@@ -32,21 +36,36 @@ func (f *flight) noteSupply(now time.Time) {
 	} else {
 		s.refetches = 0
 	}
-	records, bytes := 0, int64(0)
+	records, batch, bytes := 0, 0, int64(0)
 	var rounds []locksize.Round
 	for key, got := range f.decoded {
 		records += len(got.recs)
 		bytes += got.bytes
+		batch = max(batch, largestBatch(got.raw.bytes))
 		if got.end > 0 {
 			rounds = append(rounds, f.before[key].partition.crowd.Note(got.first, got.end))
 		}
 	}
 	f.n.proto.pace.sizes.Note(records, bytes)
-	s.hasBacklog = records >= locksize.PerFetch*3/4 // transaction markers count toward a fetch's limit
-	s.noteRounds(rounds, now)
+	s.batch = cmp.Or(batch, s.batch)
+	s.hasBacklog = nearlyFills(records, locksize.PerFetch)
+	s.noteRounds(rounds, nearlyFills(records, int(f.req.(*kmsg.ShareFetchRequest).MaxRecords)), now)
 }
 
-func (s *supply) noteRounds(rounds []locksize.Round, now time.Time) {
+// nearlyFills reports whether some records reach a fetch's limit, toward which transaction markers count too.
+func nearlyFills(records, limit int) bool { return 4*int64(records) >= 3*int64(limit) }
+
+func largestBatch(raw []byte) (records int) {
+	batches, _ := splitBatches(raw)
+	for _, b := range batches {
+		records = max(records, b.fewestRecords())
+	}
+	return records
+}
+
+// noteRounds takes the rounds that a response has ended. If it is full, others may fill the window before the member has
+// seen a large round, so sharing the partition at all counts as a crowd.
+func (s *supply) noteRounds(rounds []locksize.Round, isFull bool, now time.Time) {
 	for i, r := range rounds {
 		if i == 0 || r.Share() > s.round.Share() {
 			s.round = r
@@ -54,7 +73,7 @@ func (s *supply) noteRounds(rounds []locksize.Round, now time.Time) {
 		if r.IsLarge() {
 			s.largeAt = now
 		}
-		if r.IsCrowded() {
+		if r.IsCrowded() || isFull && r.IsShared() {
 			s.crowdedAt = now
 		}
 	}
@@ -90,7 +109,24 @@ func (n *node) fetchSize() (records int32, allowsWholeBatches bool) {
 	brokers := locksize.Brokers{Count: len(pr.nodes), Most: most, Sizes: pr.pace.sizes}
 	size := max(limit.PerBroker(brokers, n.supply.round), pr.pace.requested())
 	doublings := min(n.supply.refetches/refetchesPerDoubling, 31)
-	return int32(min(int64(most), int64(size)<<doublings)), size >= most
+	records = int32(min(int64(most), int64(size)<<doublings))
+	if pr.cfg.hasMaxRecords {
+		return records, size >= most && !pr.cfg.prefersStrict
+	}
+	return records, limit.AllowsWholeBatches(brokers, n.supply.round, n.supply.batch)
+}
+
+// leastPartitionBytes is the size of a batch that brokers accept by default.
+const leastPartitionBytes = 1 << 20
+
+// fetchBytes returns a byte limit with room for that many records from any one partition, since a broker divides the
+// limit evenly. A broker reads every batch header within the limit before it locks any record, so 50 MiB would cost it
+// thousands of reads during a backlog. mu is held.
+func (n *node) fetchBytes(records int32) int32 {
+	cfg := &n.proto.cfg
+	perPartition := max(leastPartitionBytes, n.proto.pace.sizes.Of(int(records)), int64(cfg.minBytes))
+	perPartition = min(perPartition, int64(cfg.maxBytes))
+	return int32(min(int64(cfg.maxBytes), perPartition*int64(max(1, len(n.partitions)))))
 }
 
 // countRunning returns how many records the application has polled and not finished. mu is held.

@@ -67,6 +67,30 @@ func TestPollReturnsWhatTheApplicationCanFinishSoon(t *testing.T) {
 	}
 }
 
+func TestPaceIsTheSameHoweverRecordsAreAccepted(t *testing.T) {
+	t.Parallel()
+	for name, isImplicit := range map[string]bool{"in a transaction": false, "implicitly": true} {
+		t.Run(name, func(t *testing.T) {
+			inShop(t, func(t *testing.T, s *shop) {
+				s.order(100)
+				option := bubble.IfFollowed(isImplicit, shareconsumer.ImplicitAcks(), shareconsumer.AutoRenew())
+				c, session := s.member(option), s.Initialized("biller")
+				for _, want := range []int{1, 1, 2, 8, 32} {
+					batch, err := c.Poll(s.Within(time.Minute), 0)
+					require.NoError(t, err)
+					require.Len(t, batch.Records, want)
+					bubble.Pass(3 * time.Second) // a bulk load
+					if !isImplicit {
+						require.NoError(t, session.Begin(t.Context()))
+						require.NoError(t, c.AcknowledgeTransactionally(t.Context(), session, shareconsumer.Accept(batch.Records...)...))
+						require.NoError(t, session.Commit(t.Context()))
+					}
+				}
+			})
+		})
+	}
+}
+
 func TestWorkerThatJoinsGetsTheJobsThatAnotherHasNotBegun(t *testing.T) {
 	inShop(t, func(t *testing.T, s *shop) {
 		s.order(400)

@@ -60,14 +60,23 @@ func (pr *protocol) heldPartitions() map[partitionKey]bool {
 	return held
 }
 
-// expectPolls sets the time by which the application should have polled the records that are buffered now. mu is held.
-func (pr *protocol) expectPolls(now time.Time) {
-	pr.surplusAt = time.Time{}
+// expectPolls sets the time by which the application should have polled the records that are buffered now, which include
+// those of acq. mu is held.
+func (pr *protocol) expectPolls(acq *acquisition, now time.Time) {
 	isLeftToRule := !pr.cfg.isSource && !pr.cfg.hasMaxRecords
-	couldLockLess := pr.pace.rule.Records() > 1
-	if isLeftToRule && couldLockLess {
-		pr.surplusAt = now.Add(pr.pace.rule.Patience(len(pr.nodes)))
+	couldLockLess := len(acq.recs) > 1
+	wasEmpty := pr.buffer.len() == 0
+	switch {
+	case isLeftToRule && couldLockLess:
+		pr.surplusAt = now.Add(pr.patience())
+	case wasEmpty:
+		pr.surplusAt = time.Time{}
 	}
+}
+
+// patience returns how long a buffered record may wait. It may be behind one fetch from each broker. mu is held.
+func (pr *protocol) patience() time.Duration {
+	return pr.pace.rule.Patience() * time.Duration(max(1, len(pr.nodes)))
 }
 
 // checkSurplus starts releaseSurplus if records have outstayed surplusAt. mu is held.
@@ -99,7 +108,7 @@ func (pr *protocol) releaseSurplus() {
 	case hasHelpers:
 		pr.releaseBuffered((*lockedRecord).isSurplus)
 	default:
-		pr.surplusAt = pr.now().Add(pr.pace.rule.Patience(len(pr.nodes)))
+		pr.surplusAt = pr.now().Add(pr.patience())
 	}
 	pr.sendPending()
 }

@@ -136,13 +136,18 @@ func TestSinksWithRoomInTheWindowCommitOncePerInterval(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			runOn(t, embedded, 1, func(k *kit) {
 				h := k.runIdleSinks(tt.sinks, quickPut)
-				for range 3 * longInterval / tt.pause {
-					k.produce(tt.burst)
-					bubble.Pass(tt.pause)
+				feed := func() {
+					for range 3 * longInterval / tt.pause {
+						k.produce(tt.burst)
+						bubble.Pass(tt.pause)
+					}
+					k.eventually(func() bool { a, _, _ := h.sum(); return a == k.sent }, "all are committed")
 				}
-				k.eventually(func() bool { a, _, _ := h.sum(); return a == k.sent }, "all are committed")
+				feed() // a member's first fetches are small, so that even a small burst looks like a backlog
+				whileGrowing := len(h.sizes())
+				feed()
 				workers := make(map[string]bool)
-				for _, c := range h.commits {
+				for _, c := range h.commits[whileGrowing:] {
 					workers[c.Worker] = true
 					require.GreaterOrEqual(k, c.Age, longInterval, "%+v", c)
 				}
@@ -206,11 +211,11 @@ func TestSinkLocksLargeRecordsByFetchMaxBytes(t *testing.T) {
 	}, txntest.NumBrokers(3))
 }
 
-// The first 1,000 records have more than 16 MiB, so the transaction takes no further Put of 500.
-func TestDefaultTransactionsOfLargeRecordsDoNotGrow(t *testing.T) {
+// 168 of these records make 16 MiB, and the last Put adds at most 500.
+func TestDefaultTransactionsOfLargeRecordsEndAt16MiB(t *testing.T) {
 	runOn(t, embedded, 12, func(k *kit) {
-		k.produceLarge(6000, 17_000)
+		k.produceLarge(1500, 100_000)
 		sizes := k.transactionSizes(withDefaults(k.withClaimLog()))
-		require.LessOrEqual(k, slices.Max(sizes), 1500, "%v", sizes)
+		require.LessOrEqual(k, slices.Max(sizes), 168+500, "%v", sizes)
 	}, txntest.NumBrokers(3))
 }

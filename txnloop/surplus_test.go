@@ -74,6 +74,17 @@ func TestRecordsBehindASlowOneGoToAnotherMember(t *testing.T) {
 	}
 }
 
+// With so few records waiting, the member has a fetch in flight.
+func TestConcurrentLoopDoesNotFetchWhatItHasReleased(t *testing.T) {
+	on(t, []setup{withClaims}, 1, func(k *kit) {
+		s, _ := warmLoop(k, 8, 5+8+4)
+		other := k.run(txnloop.Each(s.handle))
+		k.pass(8 * time.Second)
+		require.EqualValues(k, 4, other.Stats().Records)
+		k.finished()
+	})
+}
+
 func TestRecordsBehindASlowOneGoToAMemberThatJoinsLate(t *testing.T) {
 	on(t, []setup{withClaims}, 1, func(k *kit) {
 		s, _ := warmLoop(k, 1, 100)

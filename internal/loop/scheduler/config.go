@@ -66,6 +66,8 @@ type Config[R comparable] struct {
 	// CommitRecords, if set, is the number of processed records that triggers a commit, unless the source holds more: see
 	// [Fetched.HasLocked].
 	CommitRecords int
+	// CommitBytes, if set, replaces the part of MaxBytes that triggers a commit.
+	CommitBytes int64
 	// CommitWhenIdle commits before Result.CommitBy if no records are waiting, or if a call is slow.
 	CommitWhenIdle bool
 	// AtLeastOnce means that an abort undoes only the output of the failed call.

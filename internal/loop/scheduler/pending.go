@@ -108,9 +108,6 @@ func (s *Scheduler[R]) isCommitDue() bool {
 	return s.clock.dueOrWake(s.pending.commitAt) && s.spacingAllowsCommit()
 }
 
-// maxExtendedBytes is the size up to which a transaction takes more than [Config.CommitRecords].
-const maxExtendedBytes = 16 << 20
-
 // hasEnoughRecords reports whether a share group's transaction is due by the number of its records. An early commit makes
 // room in the broker's window. But the records that the source has locked take room too, and a commit would only delay them.
 //
@@ -123,7 +120,7 @@ func (s *Scheduler[R]) hasEnoughRecords() bool {
 	}
 	hasMostRecords := s.cfg.MaxPending > 0 && s.pending.records >= s.cfg.MaxPending
 	hasMoreLocked := s.fetch.hasLocked || s.hasFresh(1) || len(s.calls.running) > 0
-	mayExtend := hasMoreLocked && s.cfg.isSerial() && s.pending.bytes < maxExtendedBytes
+	mayExtend := hasMoreLocked && s.cfg.isSerial()
 	return hasMostRecords || !mayExtend
 }
 
@@ -131,6 +128,9 @@ func (s *Scheduler[R]) hasEnoughRecords() bool {
 // over more records. Serial calls of a consumer group stop one transaction ahead, so the buffer needs
 // room for only two, unless it also holds backlogs.
 func (s *Scheduler[R]) fullBytes() int64 {
+	if s.cfg.CommitBytes > 0 {
+		return s.cfg.CommitBytes
+	}
 	if s.cfg.Ordering == ByPartition && !s.quota.isRationing() {
 		return s.cfg.MaxBytes / 16 * 7
 	}

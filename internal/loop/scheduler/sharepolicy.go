@@ -29,7 +29,7 @@ func (sp sharePolicy[R]) recordsToFetch() int {
 	hasRecordNearLimit := s.hasSolo() || len(s.deliveries.kept) > 0
 	hasWork := s.hasFresh(s.cfg.Concurrency) && !s.batch.isWaiting
 	switch {
-	case hasRecordNearLimit || hasWork || s.surplus.hasReleased || !s.mayLockMore():
+	case hasRecordNearLimit || hasWork || s.surplus.stopsFetches() || !s.mayLockMore():
 		return 0
 	case !s.cfg.isSerial():
 		return s.cfg.MaxRecords
@@ -48,7 +48,7 @@ func (sp sharePolicy[R]) planFetch(records int) Fetch {
 func (sp sharePolicy[R]) mustCancelFetch(records int) bool {
 	s := sp.s
 	haveSkipsChanged := !slices.Equal(s.skips.partitions, s.fetch.skipped)
-	cannotCall := records == 0 && s.cfg.isSerial()
+	cannotCall := records == 0 && s.cfg.isSerial() || s.surplus.stopsFetches()
 	return haveSkipsChanged || cannotCall || s.wantsNoRecords()
 }
 

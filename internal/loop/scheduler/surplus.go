@@ -14,9 +14,18 @@ type surplus struct {
 	patience time.Duration // how long the last fetch's records may wait; 0 if the member could not have locked fewer
 	waited   time.Duration // for how long they have waited
 	isAsking bool          // a [FindHelpers] is in progress
-	// hasReleased is set from a release until a call can start. A fetch meanwhile would lock the same records again.
-	hasReleased bool
+	step     handover
 }
+
+// handover is how far a member has come in releasing its surplus. From the decision until a call can start, it fetches
+// nothing, or it would lock the same records again.
+type handover uint8
+
+const (
+	noHandover     handover = iota
+	handoverIsDue           // the release waits for the end of a canceled fetch
+	handoverIsDone          // the records are released
+)
 
 // expect begins the wait of newly fetched records.
 func (su *surplus) expect(patience time.Duration) {
@@ -28,12 +37,14 @@ func (su *surplus) advance(d time.Duration) { su.waited += d }
 
 func (su *surplus) setAsking(isAsking bool) { su.isAsking = isAsking }
 
-func (su *surplus) setReleased(hasReleased bool) { su.hasReleased = hasReleased }
+func (su *surplus) setStep(step handover) { su.step = step }
+
+func (su *surplus) stopsFetches() bool { return su.step != noHandover }
 
 // noteLocked starts the wait of the records of a fetch.
 func (s *Scheduler[R]) noteLocked() {
 	if couldLockLess := s.lockSize.Records() > s.cfg.Concurrency; couldLockLess {
-		s.surplus.expect(s.lockSize.Patience(1))
+		s.surplus.expect(s.lockSize.Patience())
 	} else {
 		s.surplus.expect(0)
 	}
@@ -51,10 +62,15 @@ func (s *Scheduler[R]) hasWaitingRecords() bool {
 	return s.queued > 0 || s.fetch.hasLocked || mayHaveTail
 }
 
-// watchSurplus looks for other members once records have waited for too long.
+// watchSurplus looks for other members once records have waited for too long, and releases the records to them.
 func (s *Scheduler[R]) watchSurplus() {
-	if len(s.calls.running) < s.cfg.Concurrency {
-		s.surplus.setReleased(false)
+	switch {
+	case len(s.calls.running) < s.cfg.Concurrency:
+		s.surplus.setStep(noHandover)
+	case s.surplus.step == handoverIsDue && !s.fetch.isRunning:
+		s.surplus.setStep(handoverIsDone)
+		s.emit(ReleaseUnpolled{})
+		s.releaseUntouched()
 	}
 	if s.surplus.isAsking || !s.isHeldUpByCalls() || !s.hasWaitingRecords() {
 		return
@@ -65,7 +81,7 @@ func (s *Scheduler[R]) watchSurplus() {
 	}
 }
 
-// helpersFound releases the waiting records if another member can run them. Otherwise the wait begins again, since one
+// helpersFound has the waiting records released if another member can run them. Otherwise the wait begins again, since one
 // may join.
 func (s *Scheduler[R]) helpersFound(e HelpersFound[R]) {
 	s.surplus.setAsking(false)
@@ -78,16 +94,12 @@ func (s *Scheduler[R]) helpersFound(e HelpersFound[R]) {
 		return
 	}
 	s.surplus.expect(0)
-	s.surplus.setReleased(true)
+	s.surplus.setStep(handoverIsDue)
 	for _, c := range s.calls.running {
 		if begun, ok := e.EndAfterCurrent(c); ok {
 			s.takeBackTail(c, begun)
 		}
 	}
-	if !s.fetch.isRunning { // it would undo ReleaseUnpolled
-		s.emit(ReleaseUnpolled{})
-	}
-	s.releaseUntouched()
 }
 
 // takeBackTail queues the records of a running call again, except for the first ones, which it has begun.

@@ -19,7 +19,7 @@ type Config struct {
 	// MayDropRecords means that the consumer has no claim log unless its options name one. It excludes Transactional.
 	MayDropRecords bool
 
-	// ForLoop limits fetches strictly, and reports why the member cannot fetch.
+	// ForLoop makes the consumer's MaxRecords strict, and reports why the member cannot fetch.
 	ForLoop bool
 	// IDPrefix is what the transactional IDs of a loop's members have before the member ID.
 	IDPrefix string

@@ -12,5 +12,5 @@
 // [Limit.PerBroker] combines the three for one fetch.
 //
 // A shorter [Soon] would make Window unnecessary, but a lone member would pay for it with four times the transactions.
-// Locking whole producer batches was rejected too: four slow members then ran at the rate of one.
+// Always locking whole producer batches was rejected too: four slow members then ran at the rate of one.
 package locksize

@@ -34,16 +34,33 @@ type Brokers struct {
 // PerBroker returns how many records a broker may lock, which is at least one. last is the latest round in that
 // broker's partitions.
 func (l Limit) PerBroker(b Brokers, last Round) int {
-	quickEnough := l.Records * fullBrokers / max(b.Count, fullBrokers)
 	share := int(math.Round(float64(max(b.Most, PerFetch)) * last.Share()))
 	share = max(share, min(leastShare, l.Records/leastShareFraction))
-	smallEnough := int(min(math.MaxInt32, l.Bytes/max(1, b.Sizes.average)/int64(max(1, b.Count))))
-	return max(1, min(quickEnough, share, smallEnough, b.Most))
+	return max(1, min(l.affordable(b), share, b.Most))
+}
+
+// affordable returns how many records from each broker the member can finish soon, and keep in memory.
+func (l Limit) affordable(b Brokers) int {
+	quickEnough := int64(l.Records * fullBrokers / max(b.Count, fullBrokers))
+	smallEnough := l.Bytes / max(1, b.Sizes.average) / int64(max(1, b.Count))
+	return int(min(quickEnough, smallEnough))
+}
+
+// AllowsWholeBatches reports whether a broker may exceed PerBroker to finish a producer's batch of that many records.
+// That saves it much work: if a fetch ends inside a batch, the broker tracks each of the fetch's offsets separately, and
+// sends that batch again with the next.
+func (l Limit) AllowsWholeBatches(b Brokers, last Round, batch int) bool {
+	size := l.PerBroker(b, last)
+	leavesRoomForOthers := !last.IsCrowded() || 2*batch <= size
+	return size+batch <= l.affordable(b) && leavesRoomForOthers
 }
 
 // Sizes estimates the memory that the next records take. The size of a response cannot limit that, because records may
 // be compressed to a thousandth.
 type Sizes struct{ average int64 }
+
+// Of returns about how many bytes some records take.
+func (s *Sizes) Of(records int) int64 { return s.average * int64(records) }
 
 // Note adds the records of a response, which take bytes together. The estimate rises immediately and falls slowly, since
 // the next response may come from another topic.
@@ -87,6 +104,9 @@ func (r Round) IsLarge() bool { return r.own+r.others >= halfWindow }
 
 // IsCrowded reports whether the window may be full, and other members need a good part of it.
 func (r Round) IsCrowded() bool { return r.IsLarge() && r.others >= halfWindow/4 }
+
+// IsShared reports whether other members have taken about as much as this one, or more. A few offsets may be only markers.
+func (r Round) IsShared() bool { return 2*r.others > r.own }
 
 // Share returns the member's fraction of the round. It is 1 for the zero value.
 func (r Round) Share() float64 {

@@ -52,6 +52,26 @@ func TestPerBroker(t *testing.T) {
 	}
 }
 
+func TestWholeBatchesOnlyIfTheMemberCanAffordThem(t *testing.T) {
+	alone, crowded := roundOf(1500, 0), roundOf(375, 1125)
+	for name, tc := range map[string]struct {
+		records, batch int
+		recordSize     int64
+		round          locksize.Round
+		want           bool
+	}{
+		"quick":                  {10_000, 5000, 400, alone, true},
+		"slow":                   {200, 10, 400, alone, false},
+		"large records":          {10_000, 5000, 20_000, alone, false},
+		"crowded, small batches": {10_000, 100, 400, crowded, true},
+		"crowded, large batches": {10_000, 1000, 400, crowded, false},
+	} {
+		brokers := locksize.Brokers{Count: 1, Most: locksize.PerFetch, Sizes: sizesOf(tc.recordSize)}
+		limit := locksize.Limit{Records: tc.records, Bytes: 64 << 20}
+		require.Equal(t, tc.want, limit.AllowsWholeBatches(brokers, tc.round, tc.batch), name)
+	}
+}
+
 func TestOnlyOtherMembersMakeACrowd(t *testing.T) {
 	var w locksize.Window
 	require.InDelta(t, 1, w.Note(5000, 5001).Share(), 0, "the offsets before the first fetch say nothing")

@@ -78,10 +78,10 @@ func (p *Pace) Longest() time.Duration { return max(p.last.Took, p.other.Took) }
 // leastPatience is how long the records of one fetch may wait, even if the work before them was quick.
 const leastPatience = Soon * 5 / 2
 
-// Patience returns how long the records that some brokers lock now may wait. A longer wait means that the work has slowed
+// Patience returns how long the records that a broker locks now may wait. A longer wait means that the work has slowed
 // down, so that the member has locked too many.
-func (p *Pace) Patience(brokers int) time.Duration {
-	return max(leastPatience, 2*p.Longest(), 2*p.average) * time.Duration(min(brokers, fullBrokers))
+func (p *Pace) Patience() time.Duration {
+	return max(leastPatience, 2*p.Longest(), 2*p.average)
 }
 
 // Note adapts the pace to some work that has ended.

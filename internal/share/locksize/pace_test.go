@@ -92,9 +92,8 @@ func TestOneQuickConcurrentCallAllowsLittle(t *testing.T) {
 }
 
 func TestPatienceOutlastsTheUsualWork(t *testing.T) {
-	require.Equal(t, 5*time.Second, warmPace().Patience(1))
-	require.Equal(t, 15*time.Second, warmPace().Patience(30))
+	require.Equal(t, 5*time.Second, warmPace().Patience())
 	var bulk locksize.Pace
 	feed(&bulk, cost{fixed: 20 * time.Second}, true, 5)
-	require.Equal(t, 40*time.Second, bulk.Patience(1))
+	require.Equal(t, 40*time.Second, bulk.Patience())
 }

@@ -69,7 +69,7 @@ var longTests = list{
 		"TestSinkWithAPrimaryKeyGetsPastARunAcrossTheEndOfTheWindow",
 		"TestTasksWithAPrimaryKeyDiscardOnlyBadRecordsAmongOutages",
 	},
-	"txnloop/internal/scorecard": {"TestBadRecords", "TestLiveHeapStaysWithinTheDocumentedLimit", "TestScorecard"},
+	"txnloop/internal/scorecard": {"TestBadRecords", "TestLiveHeapStaysWithinTheDocumentedLimit", "TestMembersShareABacklog", "TestScorecard"},
 	"state":                      {"TestBrokerOutageDuringACommitLeavesOneOutput", "TestDuplicateThatWaitsOutALongWeekendIsDropped"},
 	"txnsession": {
 		"TestBeginAvoidsTheLastEpochOnKafka40",
