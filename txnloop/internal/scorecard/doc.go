@@ -51,9 +51,36 @@
 //   - good-dropped is the same for good records, and must be 0.
 //   - twice is how many records a sink has stored more than once.
 //
+// # Sharing a backlog
+//
+// TestMembersShareABacklog has workloads of its own too, in testdata/sharing.txt. They show whether the members of a share
+// group divide a backlog, or whether a few lock it while the others are idle. Each member is a loop with Each, or the README's
+// worker, at the default settings and sizes. There are three brokers, and a round trip takes 2 ms.
+//
+// A name has the time of one job, the number of partitions (p) and the number of members (m). The backlog has 15 s of work for
+// each member, or six jobs of 10 s. It arrives when all members have joined, unless the name ends in "late". Then one member
+// begins alone, and the others start 1.5 s later, or 15 s with jobs of 10 s.
+//
+//   - ratio is the time from the backlog's arrival to the last commit, divided by the ideal time. Above 1.5 the test fails,
+//     whatever is stored.
+//   - unassigned divides the same time by what the members would need if each could take jobs from any partition. It is not
+//     compared.
+//   - requests is the number of requests that the members complete in that time.
+//
+// The ideal time counts each member from its first assignment, and lets it begin jobs only in the partitions that it has at
+// that moment. txntest assigns them by the rules of Kafka's SimpleAssignor. With 32 members and 12 partitions, each partition
+// gets three members, so four members get two partitions. If two of those four get the same two partitions, four members have
+// a sixth of the backlog, and no client could finish it in less than 1.33 times the even time. The test therefore reads the
+// assignments from the heartbeat responses.
+//
+// The ideal time also assumes that members know their future assignments, which real ones cannot. When others join, a member
+// learns only at its next heartbeat, up to 5 s later, which partitions it keeps. It has meanwhile worked on the others too, and
+// finishes its own late. Assignments depend on the random member IDs, so with 12 partitions the results of 32 members
+// and of late ones vary between runs. Their ratio is compared only with 1.5.
+//
 // # Scale
 //
-// To save CPU, the workloads divide the default sizes by 16: the buffer of 64 MiB, the batches and partition
+// To save CPU, the workloads of figures.txt divide the default sizes by 16: the buffer of 64 MiB, the batches and partition
 // fetches of 1 MiB, and the responses of 50 MiB. The last two are upper limits, which the loop lowers to fit
 // its buffer. A backlog of a few megabytes then overflows the buffer.
 // Sizes that are constants in the loop do not shrink, so one workload divides by only 4.
