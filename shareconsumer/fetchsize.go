@@ -15,6 +15,7 @@ type supply struct {
 	largeAt    time.Time      // when a round was last large
 	crowdedAt  time.Time      // when a round was last crowded
 	batch      int            // the records of the largest batch in the last response that had any
+	isIdle     bool           // the last response had no records
 	hasBacklog bool           // the last response was nearly of the largest default size
 	refetches  int            // how many fetches in a row have returned early, since a Poll last got a record
 }
@@ -47,6 +48,7 @@ func (f *flight) noteSupply(now time.Time) {
 		}
 	}
 	f.n.proto.pace.sizes.Note(records, bytes)
+	s.isIdle = records == 0
 	s.batch = cmp.Or(batch, s.batch)
 	s.hasBacklog = nearlyFills(records, locksize.PerFetch)
 	s.noteRounds(rounds, nearlyFills(records, int(f.req.(*kmsg.ShareFetchRequest).MaxRecords)), now)
@@ -105,8 +107,13 @@ func (n *node) fetchSize() (records int32, allowsWholeBatches bool) {
 	if !pr.cfg.isSource {
 		limit.Records = max(limit.Records, pr.countRunning()/runningPerLock)
 	}
-	most := pr.cfg.mostPerFetch()
+	most := pr.pace.mostPerFetch()
 	brokers := locksize.Brokers{Count: len(pr.nodes), Most: most, Sizes: pr.pace.sizes}
+	for _, other := range pr.nodes {
+		if other != n && other.supply.isIdle {
+			brokers.Idle++
+		}
+	}
 	size := max(limit.PerBroker(brokers, n.supply.round), pr.pace.requested())
 	doublings := min(n.supply.refetches/refetchesPerDoubling, 31)
 	records = int32(min(int64(most), int64(size)<<doublings))

@@ -38,7 +38,8 @@ func (p *pace) noteEnded(r *lockedRecord, isFinished bool) {
 
 // measure passes the records that have ended to the rule.
 func (p *pace) measure(now time.Time) {
-	work := locksize.Work{Records: p.finished + p.failed, Took: p.oldest.age(now), IsBatch: p.pollLimit == 0}
+	decidesBatchSize := p.pollLimit == 0 || p.pollLimit > 1 && p.hasExpired
+	work := locksize.Work{Records: p.finished + p.failed, Took: p.oldest.age(now), IsBatch: decidesBatchSize}
 	switch {
 	case p.finished == 0:
 		work.End = locksize.Failed
@@ -98,13 +99,21 @@ func (p *pace) requested() int {
 
 // isQuick reports whether the application takes full fetches, so that Poll may fetch ahead.
 func (p *pace) isQuick() bool {
-	return max(p.limit().Records, p.requested()) >= p.proto.cfg.mostPerFetch()
+	return max(p.limit().Records, p.requested()) >= p.mostPerFetch()
 }
 
+// mostForSmallPolls is the largest fetch of an application that polls fewer records at a time. More would save it next to
+// nothing, and each restart would cost them all a delivery.
+const mostForSmallPolls = 500
+
 // mostPerFetch returns the largest record limit of a fetch.
-func (c *config) mostPerFetch() int {
-	if c.hasMaxRecords {
-		return int(c.maxRecords)
+func (p *pace) mostPerFetch() int {
+	cfg := &p.proto.cfg
+	switch {
+	case cfg.hasMaxRecords:
+		return int(cfg.maxRecords)
+	case cfg.isSource || p.pollLimit == 0:
+		return locksize.PerFetch
 	}
-	return locksize.PerFetch
+	return min(max(p.pollLimit, mostForSmallPolls), locksize.PerFetch)
 }

@@ -91,6 +91,52 @@ func TestPaceIsTheSameHoweverRecordsAreAccepted(t *testing.T) {
 	}
 }
 
+func TestBulkLoadReachesLargeBatchesOnManyBrokers(t *testing.T) {
+	t.Parallel()
+	for name, busy := range map[string]int32{"three are busy": 3, "one is busy": 1} {
+		t.Run(name, func(t *testing.T) {
+			inShop(t, func(t *testing.T, s *shop) {
+				_, err := s.admin.UpdatePartitions(t.Context(), 6, "orders")
+				require.NoError(t, err)
+				writer := s.Kgo(kgo.RecordPartitioner(kgo.ManualPartitioner()))
+				for p := range int32(6) {
+					require.NoError(t, s.Cluster.MoveLeader("orders", p, p))
+				}
+				for n := range int32(6000) {
+					writer.Produce(t.Context(), &kgo.Record{Topic: "orders", Partition: n % busy}, nil)
+				}
+				require.NoError(t, writer.Flush(t.Context()))
+				sizes := s.pollSizes(s.member(), 0, 12, func(int) time.Duration { return 3 * time.Second })
+				require.Greater(t, slices.Max(sizes), 200, "%v", sizes)
+			}, txntest.NumBrokers(6))
+		})
+	}
+}
+
+func TestPollWithALimitRecoversFromExpiredLocks(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		for range 30 {
+			s.order(100)
+		}
+		c := s.plain(s.process())
+		s.pollSizes(c, 100, 1, perRecord(0))
+		s.pollSizes(c, 100, 1, func(int) time.Duration { return 35 * time.Second })
+		sizes := s.pollSizes(c, 100, 8, func(int) time.Duration { return 3 * time.Second })
+		require.Less(t, sizes[0], 100, "the buffered records have expired")
+		require.Contains(t, sizes, 100)
+	})
+}
+
+func TestSmallPollsLockAtMost500(t *testing.T) {
+	inShop(t, func(t *testing.T, s *shop) {
+		for range 19 {
+			s.order(100)
+		}
+		s.pollSizes(s.member(), 100, 2, perRecord(0))
+		require.Equal(t, 1900-100-500, s.available())
+	})
+}
+
 func TestWorkerThatJoinsGetsTheJobsThatAnotherHasNotBegun(t *testing.T) {
 	inShop(t, func(t *testing.T, s *shop) {
 		s.order(400)

@@ -70,6 +70,21 @@ func TestDefaultTransactionsGrowOnABacklog(t *testing.T) {
 	}, txntest.NumBrokers(3))
 }
 
+// flushingTask is a Flusher with nothing to flush.
+type flushingTask struct{ *task }
+
+func (flushingTask) Flush(context.Context) error { return nil }
+
+func TestDefaultTransactionsOfAFlusherDoNotGrow(t *testing.T) {
+	runOn(t, embedded, 12, func(k *kit) {
+		k.produceBacklog(12_000)
+		h := new(hooks)
+		k.run(k.client(netclient.WithHooks(h)), withDefaults(k.withClaimLog()), only(flushingTask{&task{put: quickPut}}))
+		k.eventually(func() bool { a, _, _ := h.sum(); return a == k.sent }, "all are committed")
+		require.Equal(k, 1000, slices.Max(h.sizes()))
+	}, txntest.NumBrokers(3))
+}
+
 func TestTransactionRecordsIsReachedAndNeverExceeded(t *testing.T) {
 	t.Parallel()
 	for _, limit := range []int{700, 2300} {

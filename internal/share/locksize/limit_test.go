@@ -13,7 +13,7 @@ import (
 func roundOf(own, others int64) locksize.Round {
 	var w locksize.Window
 	w.Note(0, own)
-	return w.Note(own+others, own+others+1)
+	return w.Note(own+others, 2*own+others)
 }
 
 func sizesOf(bytes ...int64) (s locksize.Sizes) {
@@ -38,7 +38,7 @@ func TestPerBroker(t *testing.T) {
 		"a higher maximum":           {records: 10_000, brokers: 3, most: 5000, round: alone, want: 5000},
 		"many brokers":               {records: 200, brokers: 30, round: alone, want: 20},
 		"more brokers than records":  {records: 1, brokers: 30, round: alone, want: 1},
-		"one of ten":                 {records: 200, brokers: 1, round: roundOf(200, 1800), want: 150},
+		"one of ten":                 {records: 200, brokers: 1, round: roundOf(100, 900), want: 150},
 		"back after a long time":     {records: 200, brokers: 1, round: roundOf(1, 1e9), want: 25},
 		"quick, after a long time":   {records: 10_000, brokers: 1, round: roundOf(1, 1e9), want: 250},
 		"large records":              {records: 10_000, brokers: 4, sizes: sizesOf(400, 1<<20), round: alone, want: 16},

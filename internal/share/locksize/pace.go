@@ -15,8 +15,6 @@ const (
 	Sample = 16
 	// growth is how many more records each finished one allows. One quick record does not show that all are quick.
 	growth = 16
-	// trialSpacing is the factor by which the wait for a trial grows: see [Pace.isTrialDue].
-	trialSpacing = 4
 )
 
 // Work is a call of a handler, or what an application has done between two polls.
@@ -65,8 +63,7 @@ type Pace struct {
 	other   Work          // an earlier one, of a different size
 	average time.Duration // the moving average of the concurrent calls' times
 
-	slowSingles int // how many batches of one record have taken longer than Soon
-	lastTrial   int // the value of slowSingles at the last trial
+	trial trial
 }
 
 // Records returns how many records to lock.
@@ -131,15 +128,19 @@ func (p *Pace) noteSerial(w Work) {
 		p.other = p.last
 	}
 	p.last = w
+	if w.Records > 1 {
+		p.trial.end()
+	}
 	switch {
 	case w.End == Cut || !w.IsBatch:
 		p.records = p.towardRateOf(w, w.Records)
 	case p.hasFixedCost():
+		p.trial = trial{}
 		p.records = max(p.records, 4*w.Records, p.towardRateOf(w, w.Records))
 	case w.Took < Soon:
 		p.records = max(2*w.Records, p.towardRateOf(w, w.Records))
-	case w.Records == 1 && p.isTrialDue():
-		p.records = 2
+	case w.Records == 1:
+		p.records = p.trial.next()
 	default:
 		p.records = min(w.Records/2, w.fitting())
 	}
@@ -159,15 +160,4 @@ func (p *Pace) hasFixedCost() bool {
 	}
 	hasSlowedDown := p.last.Took > 2*p.other.Took
 	return small.differsInSize(large) && large.Took < small.Took*3/2 && !hasSlowedDown
-}
-
-// isTrialDue counts a slow batch of one record, and reports whether to try one of two. Only that can tell a bulk load from
-// a slow job. A trial keeps a slow job from other members, so there is one after 2, 8, 32 and 128 such batches, and so on.
-func (p *Pace) isTrialDue() bool {
-	p.slowSingles++
-	if p.slowSingles < max(2, trialSpacing*p.lastTrial) {
-		return false
-	}
-	p.lastTrial = p.slowSingles
-	return true
 }

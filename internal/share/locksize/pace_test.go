@@ -49,6 +49,16 @@ func TestPaceFindsWhatTakesSoon(t *testing.T) {
 	}
 }
 
+func TestTrialLastsUntilItGetsTwoRecords(t *testing.T) {
+	var p locksize.Pace
+	var sizes []int
+	for _, got := range []int{1, 1, 1, 1, 2} {
+		p.Note(locksize.Work{Records: got, Took: 3 * time.Second, IsBatch: true})
+		sizes = append(sizes, p.Records())
+	}
+	require.Equal(t, []int{1, 2, 3, 3, 8}, sizes)
+}
+
 func TestPaceShrinksAfterOneSlowBatch(t *testing.T) {
 	for name, tc := range map[string]struct {
 		work locksize.Work
