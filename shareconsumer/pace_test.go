@@ -147,6 +147,20 @@ func TestWorkerThatJoinsGetsTheJobsThatAnotherHasNotBegun(t *testing.T) {
 	})
 }
 
+// Kafka locks a producer's whole batch unless the fetch forbids that, which needs Kafka 4.2.
+func TestFirstFetchLocksOneRecordOfABatch(t *testing.T) {
+	each(t, func(k *kit) {
+		k.write("a", "b", "c")
+		c := k.consumer()
+		k.poll(c, 1)[0].Ack(kgo.AckAccept)
+		require.NoError(k, c.Close(k.Ctx()))
+		for _, r := range k.poll(k.consumer(), 2) {
+			wasLocked := r.DeliveryCount() > 1
+			require.True(k, !wasLocked || k.old(), "the first member has locked offset %d", r.Offset)
+		}
+	})
+}
+
 // Its transaction may have timed out, and would do so again.
 func TestBatchThatFailsSlowlyComesBackSmaller(t *testing.T) {
 	inShop(t, func(t *testing.T, s *shop) {

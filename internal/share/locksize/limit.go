@@ -50,11 +50,11 @@ func (l Limit) affordable(b Brokers) int {
 
 // AllowsWholeBatches reports whether a broker may exceed PerBroker to finish a producer's batch of that many records.
 // That saves it much work: if a fetch ends inside a batch, the broker tracks each of the fetch's offsets separately, and
-// sends that batch again with the next.
+// sends that batch again with the next. batch is 0 if the member has seen none yet.
 func (l Limit) AllowsWholeBatches(b Brokers, last Round, batch int) bool {
 	size := l.PerBroker(b, last)
 	leavesRoomForOthers := !last.IsCrowded() || 2*batch <= size
-	return size+batch <= l.affordable(b) && leavesRoomForOthers
+	return batch > 0 && size+batch <= l.affordable(b) && leavesRoomForOthers
 }
 
 // Sizes estimates the memory that the next records take. The size of a response cannot limit that, because records may

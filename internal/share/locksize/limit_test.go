@@ -61,6 +61,7 @@ func TestWholeBatchesOnlyIfTheMemberCanAffordThem(t *testing.T) {
 		want           bool
 	}{
 		"quick":                  {10_000, 5000, 400, alone, true},
+		"the first fetch":        {1, 0, 0, locksize.Round{}, false},
 		"slow":                   {200, 10, 400, alone, false},
 		"large records":          {10_000, 5000, 20_000, alone, false},
 		"crowded, small batches": {10_000, 100, 400, crowded, true},
