@@ -61,7 +61,7 @@ func TestEachLostLockIsCountedOnce(t *testing.T) {
 			inBubble(t, func(k *kit) {
 				k.setUpShareGroup()
 				k.input(0, "a", "b", "c", "d", "e")
-				consumer, err := shareconsumer.New(k.nc, "g", shareconsumer.Topics("in"))
+				consumer, err := shareconsumer.New(k.nc, "g", shareconsumer.Topics("in"), shareconsumer.MaxRecords(5))
 				require.NoError(k, err)
 				defer consumer.Close(context.Background())
 				polled, err := consumer.Poll(k.Context(), 3)

@@ -51,6 +51,22 @@ func (h *hooks) sizes() (sizes []int) {
 	return sizes
 }
 
+// workersWith returns how many workers have committed at least that many records.
+func (h *hooks) workersWith(records int) (workers int) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	accepted := make(map[string]int)
+	for _, c := range h.commits {
+		accepted[c.Worker] += c.Accepted
+	}
+	for _, n := range accepted {
+		if n >= records {
+			workers++
+		}
+	}
+	return workers
+}
+
 // transactionSizes runs a quick sink until it has committed all records.
 func (k *kit) transactionSizes(cfg sharesink.Config) []int {
 	k.Helper()
@@ -158,7 +174,10 @@ func TestSinksWithRoomInTheWindowCommitOncePerInterval(t *testing.T) {
 					}
 					k.eventually(func() bool { a, _, _ := h.sum(); return a == k.sent }, "all are committed")
 				}
-				feed() // a member's first fetches are small, so that even a small burst looks like a backlog
+				// A member's first fetches are small, so that even a small burst looks like a backlog.
+				for h.workersWith(min(200, 2*tt.burst)) < tt.sinks {
+					feed()
+				}
 				whileGrowing := len(h.sizes())
 				feed()
 				workers := make(map[string]bool)

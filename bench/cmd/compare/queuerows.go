@@ -29,7 +29,9 @@ func queueRows() []row {
 	crowdLoop.job.Concurrency = 64
 
 	large, wide, single, bulk := usualQueue, usualQueue, usualQueue, usualQueue
-	large.records, large.size, large.batch = 18_000, 50_000, 10 // a batch of 100 would exceed the brokers' limit of 1 MB
+	large.records = 18_000
+	large.size = 50_000
+	large.batch = 10 // a batch of 100 would exceed the brokers' limit of 1 MB
 	wide.partitions = 200
 	single.records, single.batch = 240_000, 1 // fewer, because writing them takes a request for every four
 	bulk.batch = 5000
@@ -69,7 +71,9 @@ func newQueueRow(name, title string, api worker.API, input backlog) row {
 	job := worker.Job{Kind: worker.Drain, API: api, Shared: true, IDs: 1, RampUp: 700 * time.Millisecond}
 	r := newLoopRow("queue/"+name, "share group, "+title, job, kgoShare)
 	input.keys = input.records // a key that occurs twice in the output is then a duplicate
-	r.queue, r.partitions, r.job.Size = input, queuePartitions, input.size
+	r.queue = input
+	r.partitions = queuePartitions
+	r.job.Size = input.size
 	return r
 }
 
