@@ -38,13 +38,13 @@ func (f *flight) noteSupply(now time.Time) {
 		s.refetches = 0
 	}
 	records, batch, bytes := 0, 0, int64(0)
-	var rounds []locksize.Round
+	var rounds []round
 	for key, got := range f.decoded {
 		records += len(got.recs)
 		bytes += got.bytes
 		batch = max(batch, largestBatch(got.raw.bytes))
 		if got.end > 0 {
-			rounds = append(rounds, f.before[key].partition.crowd.Note(got.first, got.end))
+			rounds = append(rounds, f.before[key].partition.endRound(got, now))
 		}
 	}
 	f.n.proto.pace.sizes.Note(records, bytes)
@@ -52,6 +52,20 @@ func (f *flight) noteSupply(now time.Time) {
 	s.batch = cmp.Or(batch, s.batch)
 	s.hasBacklog = nearlyFills(records, locksize.PerFetch)
 	s.noteRounds(rounds, nearlyFills(records, int(f.req.(*kmsg.ShareFetchRequest).MaxRecords)), now)
+}
+
+// round is a [locksize.Round] with its duration.
+type round struct {
+	locksize.Round
+
+	took time.Duration
+}
+
+// endRound records that the member has locked new records of the partition. mu is held.
+func (p *sharePartition) endRound(got *decodedPartition, now time.Time) round {
+	r := round{p.crowd.Note(got.first, got.end), now.Sub(p.lockedAt)}
+	p.lockedAt = now
+	return r
 }
 
 // nearlyFills reports whether some records reach a fetch's limit, toward which transaction markers count too.
@@ -67,15 +81,16 @@ func largestBatch(raw []byte) (records int) {
 
 // noteRounds takes the rounds that a response has ended. If it is full, others may fill the window before the member has
 // seen a large round, so sharing the partition at all counts as a crowd.
-func (s *supply) noteRounds(rounds []locksize.Round, isFull bool, now time.Time) {
+func (s *supply) noteRounds(rounds []round, isFull bool, now time.Time) {
 	for i, r := range rounds {
 		if i == 0 || r.Share() > s.round.Share() {
-			s.round = r
+			s.round = r.Round
 		}
-		if r.IsLarge() {
+		isQuick := r.took < locksize.Soon // even a trickle makes a large round if the member has had nothing for long
+		if isQuick && r.IsLarge() {
 			s.largeAt = now
 		}
-		if r.IsCrowded() || isFull && r.IsShared() {
+		if isQuick && r.IsCrowded() || isFull && r.IsShared() {
 			s.crowdedAt = now
 		}
 	}
