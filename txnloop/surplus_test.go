@@ -39,7 +39,7 @@ func warmLoop(k *kit, concurrency, records int) (*slowRecords, *process) {
 func (s *slowRecords) handle(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
 	s.calls.Add(1)
 	if count := tx.DeliveryCount(r); count > 1 {
-		s.highest.Store(int32(count))
+		s.highest.Store(count)
 	}
 	if r.Offset >= s.from && r.Offset < s.to {
 		s.began.Add(1)

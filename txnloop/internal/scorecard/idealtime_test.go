@@ -31,9 +31,9 @@ func (as assignments) finishable(of partitionSet, job, deadline time.Duration) (
 			last = min(last, as[i+1].from-1)
 		}
 		if a.partitions&of != 0 && first <= last {
-			n := (last-first)/job + 1
-			jobs += int(n)
-			idleAt = first + n*job
+			n := int((last-first)/job) + 1
+			jobs += n
+			idleAt = first + time.Duration(n)*job
 		}
 	}
 	return jobs
