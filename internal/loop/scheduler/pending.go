@@ -3,6 +3,8 @@ package scheduler
 import (
 	"slices"
 	"time"
+
+	"github.com/ktxn/ktxn/internal/share/locksize"
 )
 
 // pending holds the processed calls that wait for a commit, and says when that commit is due.
@@ -113,6 +115,10 @@ func (s *Scheduler[R]) isCommitDue() bool {
 //
 // In a crowded partition, any number is enough. Four sinks that each waited with 500 records for more would all wait for
 // their commit interval.
+//
+// Concurrent calls extend a transaction only in a crowded partition, and only if they are quick. Each fetch would
+// otherwise take two commits, and its second half would hold the window during both. Elsewhere an early commit overlaps
+// the remaining calls, which slow ones need.
 func (s *Scheduler[R]) hasEnoughRecords() bool {
 	isEnough := s.pending.records >= s.cfg.CommitRecords || s.fetch.isCrowded && !s.cfg.CommitWhenIdle
 	if s.cfg.CommitRecords == 0 || !isEnough {
@@ -120,7 +126,8 @@ func (s *Scheduler[R]) hasEnoughRecords() bool {
 	}
 	hasMostRecords := s.cfg.MaxPending > 0 && s.pending.records >= s.cfg.MaxPending
 	hasMoreLocked := s.fetch.hasLocked || s.hasFresh(1) || len(s.calls.running) > 0
-	mayExtend := hasMoreLocked && s.cfg.isSerial()
+	isQuickInCrowd := s.fetch.isCrowded && s.lockSize.Records() == locksize.Most
+	mayExtend := hasMoreLocked && (s.cfg.isSerial() || isQuickInCrowd)
 	return hasMostRecords || !mayExtend
 }
 

@@ -16,7 +16,7 @@ import (
 //	assign|revoke|suspend|lose TOPIC...
 //	rejoin|pause|resume|stop|status
 //	fetched [a0 a1/KEY a2..5 a@NEXT]... [more] [error] [old-epoch] [old-rewind] [leader-epoch=N] [next-to-last|last]
-//	        [round-trip=DURATION] [log-end=N]
+//	        [round-trip=DURATION] [log-end=N] [crowded]
 //	return RECORD [OPTION]...     finishes the call that starts with RECORD; see options.resultOf
 //	join RECORD
 //	flushed                       allows writing ahead of the commit
@@ -140,6 +140,7 @@ func (s *script) parseRecords(text string) (recs []scheduler.Record[*record]) {
 func (s *script) fetched(args []string, opts options) {
 	s.require(s.fetching, "no fetch is in progress")
 	e := scheduler.Fetched[*record]{More: opts.has("more"), Turnover: !opts.has("more"), RoundTrip: s.durationOf(opts, "round-trip")}
+	e.IsCrowded = opts.has("crowded")
 	if opts.has("error") {
 		e.Failure = &scheduler.Failure{Op: "poll", Err: errBroker}
 	}
