@@ -79,18 +79,16 @@ func largestBatch(raw []byte) (records int) {
 	return records
 }
 
-// noteRounds takes the rounds that a response has ended. If it is full, others may fill the window before the member has
-// seen a large round, so sharing the partition at all counts as a crowd.
+// noteRounds takes the rounds that a response has ended. isFull means that the response has nearly reached its limit.
 func (s *supply) noteRounds(rounds []round, isFull bool, now time.Time) {
 	for i, r := range rounds {
 		if i == 0 || r.Share() > s.round.Share() {
 			s.round = r.Round
 		}
-		isQuick := r.took < locksize.Soon // even a trickle makes a large round if the member has had nothing for long
-		if isQuick && r.IsLarge() {
+		if r.MayFillWindow(r.took) {
 			s.largeAt = now
 		}
-		if isQuick && r.IsCrowded() || isFull && r.IsShared() {
+		if r.ShowsCrowd(r.took, isFull) {
 			s.crowdedAt = now
 		}
 	}

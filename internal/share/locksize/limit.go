@@ -53,7 +53,7 @@ func (l Limit) affordable(b Brokers) int {
 // sends that batch again with the next. batch is 0 if the member has seen none yet.
 func (l Limit) AllowsWholeBatches(b Brokers, last Round, batch int) bool {
 	size := l.PerBroker(b, last)
-	leavesRoomForOthers := !last.IsCrowded() || 2*batch <= size
+	leavesRoomForOthers := !last.isCrowded() || 2*batch <= size
 	return batch > 0 && size+batch <= l.affordable(b) && leavesRoomForOthers
 }
 

@@ -76,8 +76,12 @@ func TestWholeBatchesOnlyIfTheMemberCanAffordThem(t *testing.T) {
 func TestOnlyOtherMembersMakeACrowd(t *testing.T) {
 	var w locksize.Window
 	require.InDelta(t, 1, w.Note(5000, 5001).Share(), 0, "the offsets before the first fetch say nothing")
-	require.True(t, roundOf(1500, 3).IsLarge())
-	require.False(t, roundOf(1500, 3).IsCrowded(), "transaction markers")
-	require.False(t, roundOf(100, 300).IsCrowded(), "the window has room")
-	require.True(t, roundOf(375, 1125).IsCrowded())
+	const quick, slow = locksize.Soon / 2, locksize.Soon
+	require.True(t, roundOf(1500, 3).MayFillWindow(quick))
+	require.False(t, roundOf(1500, 3).MayFillWindow(slow), "a trickle")
+	require.False(t, roundOf(1500, 3).ShowsCrowd(quick, true), "transaction markers")
+	require.False(t, roundOf(100, 300).ShowsCrowd(quick, false), "the window has room")
+	require.True(t, roundOf(100, 300).ShowsCrowd(quick, true), "a backlog is beginning")
+	require.True(t, roundOf(375, 1125).ShowsCrowd(quick, false))
+	require.False(t, roundOf(375, 1125).ShowsCrowd(slow, false), "the member was idle")
 }

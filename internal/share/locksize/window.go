@@ -1,6 +1,9 @@
 package locksize
 
-import "math"
+import (
+	"math"
+	"time"
+)
 
 // Window is a member's view of one partition. A broker locks records only within a window that begins at the oldest
 // unfinished one. If 32 members each locked 200 records, 22 would get none.
@@ -59,14 +62,22 @@ const window = 2000
 // halfWindow is half of Kafka's default window.
 const halfWindow = window / 2
 
-// IsLarge reports whether the members lock so much that the window may be full.
-func (r Round) IsLarge() bool { return r.own+r.others >= halfWindow }
+// MayFillWindow reports whether the members have locked so much that the window may be full. took is the round's
+// duration: even a trickle makes a large round if the member has had nothing for long.
+func (r Round) MayFillWindow(took time.Duration) bool { return took < Soon && r.isLarge() }
 
-// IsCrowded reports whether the window may be full, and other members need a good part of it.
-func (r Round) IsCrowded() bool { return r.IsLarge() && r.others >= halfWindow/4 }
+// ShowsCrowd reports whether the member competes with others for the window. isFull means that the fetch which has ended
+// the round has reached its limit. Others may then fill the window before the member has seen a large round, so sharing
+// the partition at all counts.
+func (r Round) ShowsCrowd(took time.Duration, isFull bool) bool {
+	isShared := 2*r.others > r.own // a few offsets may be only markers
+	return took < Soon && r.isCrowded() || isFull && isShared
+}
 
-// IsShared reports whether other members have taken more than half as much as this one. A few offsets may be only markers.
-func (r Round) IsShared() bool { return 2*r.others > r.own }
+func (r Round) isLarge() bool { return r.own+r.others >= halfWindow }
+
+// isCrowded reports whether the round is large, and other members need a good part of the window.
+func (r Round) isCrowded() bool { return r.isLarge() && r.others >= halfWindow/4 }
 
 // Share returns the member's fraction of the round. It is 1 for the zero value.
 func (r Round) Share() float64 {
