@@ -58,12 +58,14 @@ func farQueueLoop() row {
 	return r
 }
 
-// crowd has four members on one partition. Its turns are longer, because kgo's members stall for 500 ms at a time.
+// crowd has four members on one partition. Its turns are longer, because kgo's members stall for 500 ms at a time. So is
+// its ramp-up: the members join up to a heartbeat apart, and then all open their connections and IDs on the same cores.
 func crowd(name, members string, api worker.API) row {
 	input := usualQueue
 	input.partitions = 1
 	r := newQueueRow("crowd/"+name, "1 partition, 4 "+members, api, input)
 	r.job.IDs = 4
+	r.job.RampUp = 2 * time.Second
 	return r.lasting(2 * time.Second)
 }
 
