@@ -39,6 +39,7 @@ type HookCommit interface {
 //   - nil: committed. You may call Begin again.
 //   - [IsNotCommitted]: the transaction is not committed and never will be. Call Abort
 //     or Initialize, then Begin, unless the error is [IsFatal] or the session was resumed.
+//     If you have saved the transaction, producer.Redo writes its records again.
 //   - [IsOutcomeUnknown]: the transaction may be committed. If the session is in
 //     StateCommitting, call Commit again (the request is idempotent); Abort and Begin
 //     are rejected. After [IsFatal] or [ErrClosed], call Outcome instead. Stop retrying
@@ -67,6 +68,9 @@ type HookCommit interface {
 func (s *Session) Commit(ctx context.Context) error {
 	began := time.Now()
 	err := s.end(ctx, "commit", statemachine.CallCommit, true)
+	if IsNotCommitted(err) {
+		err = s.adviseRedo(err)
+	}
 	transport.CallHooks(s.tc, func(h HookCommit) { h.OnCommit(s.id, time.Since(began), err) })
 	return err
 }

@@ -9,11 +9,16 @@ import (
 	"strconv"
 	"strings"
 	"unicode"
+
+	"github.com/ktxn/ktxn/internal/txn/spans"
 )
 
 // PreparedTxn identifies a prepared transaction, for a committer in another
 // process. Store it together with whatever decides the outcome. It is
 // comparable. Its text form is stable, and JSON and database/sql store it too.
+//
+// It also notes where the transaction's records lie, for producer.Redo. No field has
+// that, so store the text. It grows by about a dozen bytes for each partition.
 //
 // The zero value means that nothing is prepared: it is what you read before
 // anything was stored.
@@ -37,6 +42,8 @@ type PreparedTxn struct {
 	// Witness is a record of the transaction. It can prove the outcome when
 	// the coordinator no longer knows it.
 	Witness Witness
+
+	spans string // where the records lie, as package spans formats it; empty if Redo cannot copy the transaction
 }
 
 // Witness is the position of a record that a transaction wrote. The producer's next
@@ -49,8 +56,12 @@ type Witness struct {
 	Offset    int64
 }
 
-// preparedPrefix is the first field of the text form, and names its version.
-const preparedPrefix = "ktxn1"
+// The first field of the text form names its version. Version 2 adds the spans. A transaction without any has
+// version 1, so that a text is the same after it was parsed, and a store can find it by comparing texts.
+const (
+	prefixV1, fieldsV1 = "ktxn1", 8
+	prefixV2, fieldsV2 = "ktxn2", 9
+)
 
 var (
 	errPreparedText       = errors.New("invalid text form of a prepared transaction")
@@ -76,11 +87,14 @@ func (p PreparedTxn) String() string {
 			strconv.FormatInt(int64(w.Partition), 10), strconv.FormatInt(w.Offset, 10),
 		}, ",")
 	}
-	return strings.Join([]string{
-		preparedPrefix, strconv.FormatInt(p.ProducerID, 10), strconv.FormatInt(int64(p.ProducerEpoch), 10),
-		strconv.FormatInt(int64(p.TransactionVersion), 10), strconv.FormatInt(p.StartMillis, 10),
-		flags, witness, p.TransactionalID,
-	}, ":")
+	fields := append(make([]string, 0, fieldsV2),
+		prefixV1, strconv.FormatInt(p.ProducerID, 10), strconv.FormatInt(int64(p.ProducerEpoch), 10),
+		strconv.FormatInt(int64(p.TransactionVersion), 10), strconv.FormatInt(p.StartMillis, 10), flags, witness)
+	if p.spans != "" {
+		fields[0] = prefixV2
+		fields = append(fields, p.spans)
+	}
+	return strings.Join(append(fields, p.TransactionalID), ":")
 }
 
 // trimPadding removes what files and editors add around a text: whitespace, and a byte order mark.
@@ -104,12 +118,9 @@ func unknownIDError(id string) error {
 // returned. Trim a text that you read from a file: trailing whitespace becomes
 // part of the transactional ID, which may contain any character.
 func ParsePreparedTxn(s string) (PreparedTxn, error) {
-	fields := strings.SplitN(s, ":", 8)
-	if fields[0] != preparedPrefix && trimPadding(fields[0]) == preparedPrefix {
-		return PreparedTxn{}, parseError("%.64q has whitespace or a byte order mark around %q: trim the text", s, preparedPrefix)
-	}
-	if len(fields) != 8 || fields[0] != preparedPrefix {
-		return PreparedTxn{}, parseError("%.64q", s)
+	fields, err := splitText(s)
+	if err != nil {
+		return PreparedTxn{}, err
 	}
 	var p PreparedTxn
 	var errs []error
@@ -127,7 +138,13 @@ func ParsePreparedTxn(s string) (PreparedTxn, error) {
 	if fields[6] != "" {
 		p.Witness = parseWitness(fields[6], &errs)
 	}
-	p.TransactionalID = fields[7]
+	if fields[0] == prefixV2 {
+		p.spans = fields[7]
+		if _, err := spans.Parse(p.spans); err != nil {
+			errs = append(errs, err)
+		}
+	}
+	p.TransactionalID = fields[len(fields)-1]
 	if err := p.valid(); err != nil && p != (PreparedTxn{}) {
 		errs = append(errs, err)
 	}
@@ -135,6 +152,28 @@ func ParsePreparedTxn(s string) (PreparedTxn, error) {
 		return PreparedTxn{}, parseError("%.64q: %w", s, &messageError{causeText(errors.Join(errs...)), errs})
 	}
 	return p, nil
+}
+
+// splitText returns as many fields as the version of a text has.
+func splitText(s string) ([]string, error) {
+	prefix, _, _ := strings.Cut(s, ":")
+	var count int
+	switch trimPadding(prefix) {
+	case prefixV1:
+		count = fieldsV1
+	case prefixV2:
+		count = fieldsV2
+	default:
+		return nil, parseError("%.64q", s)
+	}
+	if trimmed := trimPadding(prefix); trimmed != prefix {
+		return nil, parseError("%.64q has whitespace or a byte order mark around %q: trim the text", s, trimmed)
+	}
+	fields := strings.SplitN(s, ":", count)
+	if len(fields) != count {
+		return nil, parseError("%.64q", s)
+	}
+	return fields, nil
 }
 
 // parseWitness reads the witness field of the text form, and appends any errors to errs.

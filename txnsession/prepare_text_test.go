@@ -10,7 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
+	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/internal/txn/spans"
 	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -84,9 +86,26 @@ func TestPreparedTxnTextIsStable(t *testing.T) {
 	require.Equal(t, "ktxn1:1:0:0:0:e::a", empty.String())
 }
 
+func TestPreparedTxnTextWithSpansIsStable(t *testing.T) {
+	const text = "ktxn2:4711:3:2:0::b3V0,ab000000000000000000000000000001,2,99:AmEAAAAAAAAAAAAAAAAAAAAAAgAAAgAGb3V0qwAAAAAAAAAAAAAAAAAAAQQExgEKDowBgICAgEAEAA:orders:0"
+	p, err := txnsession.ParsePreparedTxn(text)
+	require.NoError(t, err)
+	require.Equal(t, text, p.String())
+	require.Equal(t, "orders:0", p.TransactionalID)
+	id := [16]byte{0: 0xab, 15: 1}
+	require.Equal(t, txnsession.Witness{Topic: "out", TopicID: id, Partition: 2, Offset: 99}, p.Witness)
+	all, _ := door.PackageOf[*txnsession.Session]().SpansOf(p)
+	require.Equal(t, []spans.Span{
+		{Topic: "a", Partition: 0, Extent: spans.Extent{First: 0, Last: 0, Records: 1}},
+		{Topic: "out", TopicID: id, Partition: 2, Extent: spans.Extent{First: 99, Last: 110, Records: 5}},
+		{Topic: "out", TopicID: id, Partition: 70, Extent: spans.Extent{First: 1 << 33, Last: 1<<33 + 1, Records: 2}},
+	}, all)
+}
+
 func TestParsePreparedTxnRejects(t *testing.T) {
 	for _, s := range []string{
-		"", "ktxn1", "ktxn2:1:0:0:0:::a", "ktxn1:1:0:0:0:::", "ktxn1:x:0:0:0:::a", "ktxn1:1:99999:0:0:::a", "ktxn1:1:0:0:0:z::a",
+		"", "ktxn1", "ktxn2:1:0:0:0:::a", "ktxn2:1:0:0:0::::a", "ktxn2:1:0:0:0:::x:a", "ktxn3:1:0:0:0::::a",
+		"ktxn1:1:0:0:0:::", "ktxn1:x:0:0:0:::a", "ktxn1:1:99999:0:0:::a", "ktxn1:1:0:0:0:z::a",
 		"ktxn1:-1:0:0:0:::a", "ktxn1:1:-1:0:0:::a", "ktxn1:1:0:0:0::b3V0,ab,2,99:a", "ktxn1:1:0:0:0::x:a", "ktxn1:1:0:0:0::,00000000000000000000000000000000,1,1:a",
 		"ktxn1:1:0:0:0::b3V0,ab000000000000000000000000000001,x,y:a",
 	} {
@@ -145,6 +164,7 @@ func TestNothingPrepared(t *testing.T) {
 func FuzzParsePreparedTxn(f *testing.F) {
 	f.Add("ktxn1:4711:3:2:1796048110030::b3V0,ab000000000000000000000000000001,2,99:orders:0")
 	f.Add("ktxn1:1:0:0:0:e::a")
+	f.Add("ktxn2:1:0:2:0:::AmEAAAAAAAAAAAAAAAAAAAAAAgAAAgA:a")
 	f.Add("4711:3")
 	f.Fuzz(func(t *testing.T, s string) {
 		if p, err := txnsession.ParsePreparedTxn(s); err == nil {

@@ -22,6 +22,9 @@ func withStepTimeout(ctx context.Context) (context.Context, context.CancelFunc) 
 	return context.WithTimeoutCause(ctx, stepTimeout, fmt.Errorf("no progress for %v", stepTimeout))
 }
 
+// ErrRecreated means that a [Reader]'s topic has another ID now.
+var ErrRecreated = errors.New("the topic was deleted and recreated")
+
 // Reader sends requests to the leaders of a topic, for as long as the topic keeps its ID.
 type Reader struct {
 	tc   *transport.Client
@@ -61,12 +64,9 @@ type chunk struct {
 
 // fetchFrom returns committed records, and with keepsMarkers also the transactions' markers.
 func (r Reader) fetchFrom(ctx context.Context, leader, partition int32, offset int64, keepsMarkers bool) (chunk, error) {
-	from := transport.Position{Topic: r.Name, TopicID: r.ID, Partition: partition, Offset: offset}
-	raw, err := r.tc.FetchCommitted(ctx, leader, from, false)
-	if errors.Is(err, kerr.UnsupportedVersion) { // Kafka 2.8 and 3.0 have topic IDs, but not in Fetch
-		from.TopicID = [16]byte{}
-		raw, err = r.tc.FetchCommitted(ctx, leader, from, false)
-	}
+	raw, err := r.fetchByID(ctx, leader, partition, offset, func(ctx context.Context, leader int32, from transport.Position) (*kmsg.FetchResponseTopicPartition, error) {
+		return r.tc.FetchCommitted(ctx, leader, from, false)
+	})
 	if err != nil {
 		return chunk{}, err
 	}
@@ -88,7 +88,7 @@ func (r Reader) atLeader(ctx context.Context, partition int32, send func(ctx con
 			return kerr.IsRetriable(err), err
 		case t.ID != r.ID:
 			r.tc.RefreshTopics(r.Name) // the cache may be the one that is behind
-			return false, errors.New("the topic was deleted and recreated")
+			return false, ErrRecreated
 		case int(partition) >= len(t.Partitions) || t.Partitions[partition].Leader < 0:
 			return true, kerr.LeaderNotAvailable
 		}

@@ -57,6 +57,11 @@ func (c *Client) FetchCommitted(ctx context.Context, leader int32, from Position
 	return c.fetch(ctx, leader, from, opts)
 }
 
+// FetchUncommitted is like Fetch, but neither waits for data nor decodes it.
+func (c *Client) FetchUncommitted(ctx context.Context, leader int32, from Position) (*kmsg.FetchResponseTopicPartition, error) {
+	return c.fetch(ctx, leader, from, fetchOpts{maxBytes: maxFetchBytes})
+}
+
 // BatchAt returns the batch that contains an offset, or the next one. Its records are not decoded.
 func (c *Client) BatchAt(ctx context.Context, leader int32, at Position) (batch kmsg.RecordBatch, _ error) {
 	rp, err := c.fetch(ctx, leader, at, fetchOpts{maxBytes: 1}) // brokers return at least one batch

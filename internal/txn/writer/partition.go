@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/kafka/transport"
+	"github.com/ktxn/ktxn/internal/txn/spans"
 )
 
 // partition is a partition that a transaction writes to. Writer.mu guards it.
@@ -30,6 +31,8 @@ type partition struct {
 	inflightAt *sink // the sink that sent them
 	lastReq    *request
 	accepted   bool // a batch was accepted, so the coordinator and the leader know that the transaction writes to the partition
+
+	written spans.Extent // the accepted batches
 
 	// Retries.
 	paused          bool             // nothing is sent until a backoff expires or the metadata is refreshed

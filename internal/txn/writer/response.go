@@ -189,6 +189,7 @@ func (b *batch) accepted() {
 		tx.news.unverified--
 	}
 	p.accepted = true
+	p.written.Add(b.baseOffset, b.numRecords)
 	p.fails = 0
 	p.unknown = 0
 	p.lastFailure = waitReason{}
