@@ -20,7 +20,7 @@ const referenceDir = "../../docs/reference/"
 
 // flagPages names the reference page of each subcommand that has flags, by the subcommand's first word.
 var flagPages = map[string]string{
-	"list": "command-transactions.md", "commit": "command-transactions.md", "abort": "command-transactions.md",
+	"list": "command-transactions.md", "commit": "command-transactions.md", "abort": "command-transactions.md", "redo": "command-transactions.md",
 	"hanging": "command-hanging.md", "repair": "command-hanging.md",
 	"dlq":   "command-dlq.md",
 	"check": "command.md", "claims": "command.md", "unstall": "command.md",

@@ -20,7 +20,7 @@ import (
 )
 
 func (a *app) transactionCommands() []*cobra.Command {
-	return []*cobra.Command{a.listTxnsCommand(), a.describeTxnCommand(), a.outcomeCommand(), a.commitCommand(), a.abortCommand()}
+	return []*cobra.Command{a.listTxnsCommand(), a.describeTxnCommand(), a.outcomeCommand(), a.commitCommand(), a.abortCommand(), a.redoCommand()}
 }
 
 const stateOngoing = "Ongoing"

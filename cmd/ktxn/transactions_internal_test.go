@@ -57,7 +57,7 @@ func TestDescribePrintsATextThatCommits(t *testing.T) {
 			require.Equal(t, []endResult{resultCommitted}, k.results(exitOK, "", "commit", "--yes", strings.TrimSpace(open)))
 		}
 		require.Len(t, k.Committed(), 1)
-		require.NotContains(t, k.ktxn(exitOK, "", "describe", id).stdout, preparedTextPrefix)
+		require.NotContains(t, k.ktxn(exitOK, "", "describe", id).stdout, "ktxn1:")
 		require.Contains(t, k.ktxn(exitFailed, "", "describe", id+"-typo").stderr, "does not know")
 	})
 }

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io/fs"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/schollz/progressbar/v3"
@@ -43,7 +42,7 @@ it needs a confirmation or --yes. In a file or on stdin, it needs --yes.
 				return exitf(exitUsage, "name a file, or - to read stdin")
 			case len(args) == 0:
 				return a.commitFile(cmd.Context(), "-", flags)
-			case strings.HasPrefix(args[0], preparedTextPrefix):
+			case isPreparedText(args[0]):
 				return a.commitText(cmd.Context(), args[0], flags)
 			}
 			return a.commitFile(cmd.Context(), args[0], flags)

@@ -21,20 +21,23 @@ import (
 )
 
 const (
-	preparedTextPrefix = "ktxn1:"
-
-	maxRowBytes   = 64 << 10 // twice the longest transactional ID
+	maxRowBytes   = 1 << 20 // a PreparedTxn text with 70,000 partitions
 	maxInputBytes = 1 << 30
 	maxInputRows  = 1_000_000
 	maxBadRows    = 10
 )
+
+// preparedTextStart matches the start of each version of the PreparedTxn text.
+var preparedTextStart = regexp.MustCompile(`^ktxn[12]:`)
+
+func isPreparedText(s string) bool { return preparedTextStart.MatchString(s) }
 
 // txnRowsOfArgs reads arguments that are transactional IDs or PreparedTxn texts.
 func txnRowsOfArgs(args []string) ([]txnRow, error) {
 	rows := make([]txnRow, len(args))
 	for i, arg := range args {
 		var err error
-		if strings.HasPrefix(arg, preparedTextPrefix) {
+		if isPreparedText(arg) {
 			rows[i].txn, err = parsePreparedText(arg)
 		} else {
 			rows[i].txn.TransactionalID = arg
@@ -140,7 +143,7 @@ func (p *rowParser) read(r io.Reader) {
 	p.rows.seal()
 	switch err := lines.Err(); {
 	case errors.Is(err, bufio.ErrTooLong):
-		p.errs = append(p.errs, fmt.Errorf("line %d: it is longer than %d KiB; write one transaction per line", n+1, maxRowBytes>>10))
+		p.errs = append(p.errs, fmt.Errorf("line %d: it is longer than %d MiB; write one transaction per line", n+1, maxRowBytes>>20))
 	case err != nil:
 		p.errs = append(p.errs, err)
 	case p.skipped > 0 && p.hasNoHeaderOrRow() && len(p.errs) == 0:
@@ -169,7 +172,7 @@ var (
 	// sqlDecoration matches the rules and the row count in the tables that psql, mysql and sqlite3 print.
 	sqlDecoration = regexp.MustCompile(`^([-+| ]+|\(\d+ rows?\)|\d+ rows? in set.*)$`)
 	// textAndColumn matches a PreparedTxn text that such a client has followed with another column.
-	textAndColumn = regexp.MustCompile(`^` + preparedTextPrefix + `.*(\t|\||  )`)
+	textAndColumn = regexp.MustCompile(preparedTextStart.String() + `.*(\t|\||  )`)
 )
 
 // isRowPadding includes the byte order mark, which concatenated files have in the middle.

@@ -115,7 +115,7 @@ func (n *endlessLine) Read(p []byte) (int, error) {
 func TestOversizedLineIsRejectedWithoutReadingIt(t *testing.T) {
 	var read endlessLine
 	_, err := parsedTxnRows(io.MultiReader(strings.NewReader("a 1 2\n"), &read))
-	require.ErrorContains(t, err, "line 2: it is longer than 64 KiB")
+	require.ErrorContains(t, err, "line 2: it is longer than 1 MiB")
 	require.Less(t, int(read), 2*maxRowBytes)
 }
 

@@ -32,7 +32,7 @@ func TestCommitReadsTheTableOfList(t *testing.T) {
 }
 
 func TestTxnTableIsReadRightOrRejected(t *testing.T) {
-	pieces := []string{"a", " ", "  ", "#", "7", `"`, ",", `\`, "\t", "\n", "\xff", "\u00a0", "주문", "age: ", "t:1", "  1  2  Ongoing", preparedTextPrefix}
+	pieces := []string{"a", " ", "  ", "#", "7", `"`, ",", `\`, "\t", "\n", "\xff", "\u00a0", "주문", "age: ", "t:1", "  1  2  Ongoing", "ktxn1:"}
 	rapid.Check(t, func(rt *rapid.T) {
 		p := page(rapid.IntRange(narrowestPage, 130).Draw(rt, "columns"))
 		layout := newTable(p, txnListHeader)

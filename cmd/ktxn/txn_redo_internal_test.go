@@ -1,0 +1,80 @@
+package main
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/ktxn/ktxn/internal/testkit"
+	"github.com/ktxn/ktxn/txnsession"
+)
+
+// abortedText returns the text of a prepared transaction that its writer's restart has aborted.
+func (k *txnKit) abortedText(name, value string) string {
+	k.Helper()
+	saved := k.writer(name).prepare(value)
+	k.writer(name)
+	return saved.String()
+}
+
+// The steps of docs/reference/command-transactions.md#redo.
+func TestRedoPrintsATextThatCommitTakes(t *testing.T) {
+	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
+		aborted := k.abortedText("writer", "a")
+		running := k.writer("writer").open("b")
+		require.Contains(t, k.ktxn(exitFailed, "", "commit", aborted).stdout, "ktxn redo")
+
+		redone := k.ktxn(exitOK, aborted+"\r\n", "redo").stdout
+		require.Equal(t, []endResult{resultCommitted}, k.results(exitOK, redone, "commit"))
+		running.commit() // it was not fenced
+		require.Equal(t, []string{"b", "a"}, testkit.Values(k.Committed()))
+	})
+}
+
+func TestRedoMakesNoSecondCopyBesideAnOpenOrCommittedOne(t *testing.T) {
+	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
+		aborted := k.abortedText("writer", "a")
+		first := strings.TrimSpace(k.ktxn(exitOK, "", "redo", aborted).stdout)
+		require.Contains(t, k.ktxn(exitFailed, "", "redo", aborted).stderr, "may be an earlier copy")
+
+		k.ktxn(exitOK, "", "abort", "--yes", first)
+		second := decodeLines[redoReport](t, k.ktxn(exitOK, "", "redo", first, "-o", "json").stdout)[0]
+		require.Equal(t, first, second.Aborted.String())
+		k.ktxn(exitOK, "", "commit", second.Prepared.String())
+		for _, text := range []string{aborted, first} {
+			require.Contains(t, k.ktxn(exitFailed, "", "redo", text).stderr, "was redone before")
+		}
+		require.Equal(t, []string{"a"}, testkit.Values(k.Committed()))
+	})
+}
+
+func TestRedoUsesTheChosenIDAndTimeoutForEachTransaction(t *testing.T) {
+	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
+		id := k.mark + "operator"
+		for _, value := range []string{"a", "b"} {
+			redone := k.ktxn(exitOK, "", "redo", k.abortedText("writer", value), "--id", id, "--transaction-timeout", "3m").stdout
+			require.EqualValues(t, 180_000, k.describe(id).TimeoutMillis)
+			k.ktxn(exitOK, redone, "commit")
+		}
+		require.Equal(t, []string{"a", "b"}, testkit.Values(k.Committed()))
+	})
+}
+
+func TestRedoRejectsWhatItCannotCopy(t *testing.T) {
+	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
+		w := k.writer("writer")
+		committed := w.prepare("a")
+		w.commit()
+		bare := txnsession.PreparedTxn{TransactionalID: w.id, ProducerID: committed.ProducerID, ProducerEpoch: committed.ProducerEpoch}
+		for text, why := range map[string]string{committed.String(): "as committed", bare.String(): "does not say where"} {
+			got := k.ktxn(exitFailed, "", "redo", text)
+			require.Contains(t, got.stderr, why)
+			require.Empty(t, got.stdout)
+		}
+		require.Contains(t, k.ktxn(exitUsage, txnLines(committed, bare), "redo").stderr, "exactly one")
+		k.ktxn(exitUsage, "", "redo", "ktxn2:cut off")
+		k.ktxn(exitUsage, "", "redo", committed.String(), "--transaction-timeout", "0")
+		require.Equal(t, []string{"a"}, testkit.Values(k.Committed()))
+	})
+}
