@@ -21,7 +21,7 @@ var programs = []struct {
 }{
 	{"share-worker.md", "shareworker", 70},
 	{"consumer-group.md", "consumergroup", 70},
-	{"writer-and-committer.md", "writercommitter", 70},
+	{"writer-and-committer.md", "writercommitter", 100},
 	{"share-hand-off.md", "sharehandoff", 100},
 }
 

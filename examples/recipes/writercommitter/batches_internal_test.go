@@ -9,31 +9,36 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/netclient"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
-// startWriter runs a writer until stop is called.
-func (m manual) startWriter(name string) (stop func()) {
+// start runs a writer or a committer until stop is called.
+func (m manual) start(run func(context.Context, *netclient.Client, store, string) error, name string) (stop func()) {
 	ctx, cancel := context.WithCancel(m.T.Context())
 	var running sync.WaitGroup
-	running.Go(func() { assert.NoError(m.T, runWriter(ctx, m.Client, m.committer, m.db, name)) })
+	running.Go(func() { assert.NoError(m.T, run(ctx, m.Client, m.db, name)) })
 	return func() { cancel(); running.Wait() }
 }
 
-// due returns the lines of the batches that are due.
-func (m manual) due() (lines string) {
-	const query = `SELECT coalesce(group_concat(lines, ' ' ORDER BY id), '') FROM batches WHERE txn IS NULL AND NOT done`
-	require.NoError(m.T, m.db.QueryRowContext(m.T.Context(), query).Scan(&lines))
-	return lines
+// batches returns the IDs of the batches that meet a condition.
+func (m manual) batches(condition string) (ids string) {
+	query := `SELECT coalesce(group_concat(id, ' ' ORDER BY id), '') FROM batches WHERE ` + condition
+	require.NoError(m.T, m.db.QueryRowContext(m.T.Context(), query).Scan(&ids))
+	return ids
 }
 
-// loseSaveResponses makes each save that changes a batch fail, although SQLite keeps the change.
+const isDue = "txn IS NULL AND NOT done"
+
+// loseSaveResponses makes each save or replace that changes a batch fail, although SQLite keeps the change.
 func (m manual) loseSaveResponses() {
 	m.exec(`CREATE TABLE lost_responses (id integer);
-		CREATE TRIGGER lose_response AFTER UPDATE ON batches WHEN new.txn IS NOT NULL BEGIN
+		CREATE TRIGGER lose_response AFTER UPDATE ON batches WHEN new.txn IS NOT NULL AND new.txn IS NOT old.txn BEGIN
 			INSERT INTO lost_responses VALUES (new.id);
 			SELECT RAISE(FAIL, 'connection reset');
 		END`)
@@ -44,28 +49,100 @@ func (m manual) loseSaveResponses() {
 	})
 }
 
-func TestCommitterFinishesCommittedBatchesAndMakesAbortedOnesDue(t *testing.T) {
+func TestCommitterFinishesCommittedBatchesAndRedoesAbortedOnes(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		m := newManual(t, e)
-		m.exec(`CREATE TABLE saved (id integer, txn text)`)
 		for _, name := range []string{"a", "restarted", "b"} {
-			own := newManual(t, e) // a writer would commit the others' transactions
-			insert(t, own.db, name, name)
-			require.NoError(t, own.runWriter(name))
-			pending, err := own.db.pending(t.Context())
-			require.NoError(t, err)
-			m.exec(`INSERT INTO batches (writer, lines, txn) VALUES ($1, $1, $2)`, name, pending[0])
+			insert(t, m.db, name, name)
+			require.NoError(t, m.runWriter(name))
 		}
-		require.NoError(t, newManual(t, e).runWriter("restarted")) // without the store, it aborts its prepared transaction
+		require.Empty(t, m.batches("lines <> ''"), "a saved batch keeps no input")
+		require.NoError(t, m.runWriter("restarted")) // aborts its saved transaction
 		e.RequireCommitted("bills")
 
-		m.exec(`INSERT INTO saved SELECT id, txn FROM batches`)
+		m.exec(`CREATE TABLE saved AS SELECT id, txn FROM batches`)
 		for range 2 {
+			m.exec(`UPDATE batches SET done = false, aborted = false, txn = saved.txn FROM saved WHERE saved.id = batches.id`) // as after a kill
 			require.NoError(t, m.commit())
-			require.Equal(t, "restarted", m.due())
+			require.Equal(t, "2", m.batches("aborted"))
+			require.Equal(t, "1 3", m.batches("done"))
 			e.RequireCommitted("bills", "a", "b")
-			m.exec(`UPDATE batches SET done = false, txn = saved.txn FROM saved WHERE saved.id = batches.id`) // as after a kill before finish
 		}
+		require.NoError(t, m.redo())
+		require.NoError(t, m.commit())
+		require.Empty(t, m.batches("aborted OR NOT done"))
+		e.RequireCommitted("bills", "a", "b", "restarted")
+	})
+}
+
+func TestWriterRestartsLoseNothingWhileNoCommitCanSucceed(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		m := newManual(t, e)
+		commits := e.Cut(kmsg.EndTxn, txntest.CutBefore)
+		defer m.start(runCommitter, "committer")()
+		batches := []string{"a", "b", "c"}
+		for _, lines := range batches {
+			insert(t, m.db, "writer", lines)
+			require.NoError(t, m.runWriter("writer"))
+		}
+		require.Empty(t, m.batches(isDue))
+		require.Positive(t, commits.Hits())
+		commits.Remove()
+		bubble.Pass(10 * time.Second)
+		e.RequireCommitted("bills", batches...)
+	})
+}
+
+func TestCommitterRedoesMoreTransactionsThanItHasSessions(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		m := newManual(t, e)
+		var batches []string
+		for i := range 10 {
+			batches = append(batches, strconv.Itoa(i))
+			insert(t, m.db, "writer", batches[i])
+			require.NoError(t, m.runWriter("writer"))
+		}
+		m.timeOut()
+		defer m.start(runCommitter, "committer")()
+		bubble.Pass(15 * time.Second)
+		e.RequireCommitted("bills", batches...)
+	})
+}
+
+// Both committers have copied a transaction. docs/recipes/writer-and-committer.md advises aborting the copy that the
+// store rejects.
+func TestRejectedCopyBlocksConsumersUnlessItIsAborted(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		m := newManual(t, e)
+		old := m.abortedBatch("tea")
+		second := m.initialized("second")
+		txn, err := second.pool.Prepare(t.Context(), func(ctx context.Context, session *txnsession.Session) error {
+			return producer.Redo(ctx, session, old)
+		})
+		require.NoError(t, err)
+		require.NoError(t, m.redo())
+
+		if isFollowed {
+			replace := func(ctx context.Context) (bool, error) { return m.db.replace(ctx, old, txn) }
+			require.NoError(t, second.saveOrAbort(t.Context(), txn, replace))
+		}
+		require.NoError(t, m.commit())
+		e.RequireOpen(bubble.IfFollowed(isFollowed, nil, []string{"second-0"})...)
+		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"tea"}, nil)...)
+	})
+}
+
+// docs/recipes/writer-and-committer.md advises a name for each process.
+func TestCommitterExitsIfAnotherHasItsName(t *testing.T) {
+	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
+		m := newManual(t, e)
+		exited := make(chan error)
+		go func() { exited <- runCommitter(e.Within(time.Minute), e.Client, m.db, "first") }()
+		bubble.Pass(time.Second)
+		m.abortedBatch("tea")
+		defer m.start(runCommitter, bubble.IfFollowed(isFollowed, "second", "first"))()
+		require.Equal(t, !isFollowed, txnsession.IsFenced(<-exited))
+		e.RequireCommitted("bills", "tea")
 	})
 }
 
@@ -83,14 +160,15 @@ func TestWriterWithFourPendingBatchesWaitsForTheirCommitOrTimeout(t *testing.T) 
 				for i := range 5 {
 					insert(t, m.db, "writer", strconv.Itoa(i))
 				}
-				defer m.startWriter("writer")()
+				defer m.start(runWriter, "writer")()
 				bubble.Pass(10 * time.Second)
-				require.Equal(t, "4", m.due())
+				require.Equal(t, "5", m.batches(isDue))
 
 				e.Cluster.Advance(c.delay)
 				bubble.Pass(10 * time.Second)
 				for range 2 {
 					require.NoError(t, m.commit())
+					require.NoError(t, m.redo())
 					bubble.Pass(10 * time.Second)
 				}
 				require.Equal(t, c.billed, e.Committed("bills"))
@@ -105,31 +183,30 @@ func TestBatchThatIsPreparedAgainAfterAFailedSaveBlocksConsumers(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		m := newManual(t, e)
 		m.loseSaveResponses()
-		pool, err := txnsession.NewPool(e.Client, "writer", 4)
-		require.NoError(t, err)
-		defer pool.Close(t.Context())
-		require.NoError(t, pool.Initialize(t.Context()))
+		writer := m.initialized("writer")
 
 		insert(t, m.db, "writer", "tea")
 		id, records, err := m.db.due(t.Context(), "writer")
 		require.NoError(t, err)
-		require.NoError(t, writeBatch(t.Context(), pool, m.db, "writer"))
+		require.NoError(t, writer.writeDue(t.Context()))
 		if !isFollowed {
-			again, err := pool.Prepare(t.Context(), func(ctx context.Context, session *txnsession.Session) error {
+			again, err := writer.pool.Prepare(t.Context(), func(ctx context.Context, session *txnsession.Session) error {
 				out, err := producer.For(session)
 				require.NoError(t, err)
 				return out.ProduceSync(ctx, records...).FirstErr()
 			})
 			require.NoError(t, err)
-			require.NoError(t, m.db.save(t.Context(), id, again))
+			isSaved, err := m.db.save(t.Context(), id, again)
+			require.NoError(t, err)
+			require.False(t, isSaved)
 		}
 		insert(t, m.db, "writer", "cake")
-		require.NoError(t, writeBatch(t.Context(), pool, m.db, "writer"))
+		require.NoError(t, writer.writeDue(t.Context()))
 		require.NoError(t, m.commit())
-		require.Empty(t, m.due())
+		require.Empty(t, m.batches(isDue))
 		e.RequireCommitted("bills", bubble.IfFollowed(isFollowed, []string{"tea", "cake"}, []string{"tea"})...)
 
-		require.NoError(t, pool.Close(t.Context()))
+		require.NoError(t, writer.pool.Close(t.Context()))
 		require.NoError(t, m.runWriter("writer")) // aborts the second transaction
 		e.RequireCommitted("bills", "tea", "cake")
 	})
@@ -139,7 +216,7 @@ func TestBatchThatIsPreparedAgainAfterAFailedSaveBlocksConsumers(t *testing.T) {
 func TestBatchesStayInOrderOnlyIfEachIsDoneBeforeTheNext(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		m := newManual(t, e)
-		defer m.startWriter("writer")()
+		defer m.start(runWriter, "writer")()
 		batches := []string{"a", "b"}
 		addNext := func() {
 			var unfinished int
@@ -157,6 +234,7 @@ func TestBatchesStayInOrderOnlyIfEachIsDoneBeforeTheNext(t *testing.T) {
 		}
 		for range 3 {
 			require.NoError(t, m.commit())
+			require.NoError(t, m.redo())
 			addNext()
 		}
 		require.Equal(t, bubble.IfFollowed(isFollowed, []string{"a", "b"}, []string{"b", "a"}), e.Committed("bills"))

@@ -2,7 +2,7 @@ package main
 
 import (
 	"context"
-	"sync"
+	"errors"
 	"testing"
 	"time"
 
@@ -12,20 +12,14 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/testkit/outage"
 	"github.com/ktxn/ktxn/netclient"
-	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
 
 // writeAndCommit runs a writer and a committer on one client, so that a kill hits both.
 func (m manual) writeAndCommit(ctx context.Context, nc *netclient.Client) error {
-	committer, err := txnsession.NewCommitter(nc)
-	if err != nil {
-		return err
-	}
-	var running sync.WaitGroup
-	defer running.Wait()
-	running.Go(func() { runCommitter(ctx, committer, m.db) })
-	return runWriter(ctx, nc, committer, m.db, "writer")
+	committed := make(chan error)
+	go func() { committed <- runCommitter(ctx, nc, m.db, "committer") }()
+	return errors.Join(runWriter(ctx, nc, m.db, "writer"), <-committed)
 }
 
 func TestWriterAndCommitterCommitEachBatchOnce(t *testing.T) {
@@ -39,6 +33,16 @@ func TestWriterAndCommitterCommitEachBatchOnce(t *testing.T) {
 		outage.Brokers(m.T, m.Cluster, kmsg.EndTxn, 20*time.Second)
 		time.AfterFunc(10*time.Second, func() { m.Cluster.Advance(11 * time.Minute) })
 	}
+	afterTimeout := func(disturb func(manual)) func(manual) { // the first requests are then those of a Redo
+		return func(m manual) {
+			m.exec(`UPDATE batches SET writer = 'later' WHERE id > 4`)
+			require.NoError(m.T, m.runWriter("writer"))
+			m.timeOut()
+			require.NoError(m.T, m.commit())
+			disturb(m)
+			m.exec(`UPDATE batches SET writer = 'writer'`)
+		}
+	}
 	for name, disturb := range map[string]func(manual){
 		"killed before save":       kill(kmsg.Produce, txntest.CutAfter),
 		"killed before the commit": kill(kmsg.EndTxn, txntest.CutBefore),
@@ -48,6 +52,13 @@ func TestWriterAndCommitterCommitEachBatchOnce(t *testing.T) {
 		"outage in the commit":     down(kmsg.EndTxn, outage.PastTimeouts),
 		"outage past the timeout":  downPastTimeout,
 		"save loses its response":  manual.loseSaveResponses,
+
+		"killed before replace":              afterTimeout(kill(kmsg.Produce, txntest.CutAfter)),
+		"killed before the commit of a copy": afterTimeout(kill(kmsg.EndTxn, txntest.CutBefore)),
+		"killed after the commit of a copy":  afterTimeout(kill(kmsg.EndTxn, txntest.CutAfter)),
+		"outage in Redo":                     afterTimeout(down(kmsg.Fetch, outage.PastRetries)),
+		"copies time out":                    afterTimeout(downPastTimeout),
+		"replace loses its response":         afterTimeout(manual.loseSaveResponses),
 	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
@@ -59,9 +70,7 @@ func TestWriterAndCommitterCommitEachBatchOnce(t *testing.T) {
 				disturb(m)
 				require.NoError(t, m.writeAndCommit(e.Within(outage.PastRetries+time.Minute), e.Client))
 				e.RequireCommitted("bills", batches...)
-				pending, err := m.db.pending(t.Context())
-				require.NoError(t, err)
-				require.Empty(t, pending)
+				require.Empty(t, m.batches("NOT done"))
 			})
 		})
 	}

@@ -1,5 +1,5 @@
-// Command writercommitter writes each batch of a database to Kafka exactly once. A writer prepares the transactions,
-// and a committer in another process commits them.
+// Command writercommitter writes each batch of a database to Kafka exactly once. A writer prepares the transactions.
+// A committer in another process commits them, and redoes those that Kafka has aborted.
 package main
 
 import (
@@ -7,10 +7,12 @@ import (
 	"database/sql"
 	"errors"
 	"flag"
+	"fmt"
 	"log/slog"
 	"os"
 	"os/signal"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -22,96 +24,125 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-func runWriter(ctx context.Context, nc *netclient.Client, committer *txnsession.Committer, db store, name string) error {
-	for commitSaved(ctx, committer, db) != nil { // Initialize would abort them
-		if ctx.Err() != nil {
-			return nil
-		}
-		time.Sleep(time.Second)
-	}
-	pool, err := txnsession.NewPool(nc, name, 4, txnsession.TransactionTimeout(10*time.Minute))
-	if err != nil {
-		return err
-	}
-	defer pool.Close(ctx)                        // leaves prepared transactions to the committer
-	if err := pool.Initialize(ctx); err != nil { // aborts what a killed predecessor never saved
-		return err
-	}
-
-	for ctx.Err() == nil && pool.Err() == nil {
-		if err := writeBatch(ctx, pool, db, name); err != nil && ctx.Err() == nil {
-			slog.Warn("retrying", "err", err)
-			time.Sleep(time.Second)
-		}
-	}
-	return pool.Err()
+// process is a writer, which runs writeDue, or a committer, which runs commitPending and redoAborted.
+type process struct {
+	name      string
+	db        store
+	nc        *netclient.Client
+	pool      *txnsession.Pool
+	committer *txnsession.Committer
 }
 
-func writeBatch(ctx context.Context, pool *txnsession.Pool, db store, name string) error {
-	id, records, err := db.due(ctx, name)
-	if err != nil || len(records) == 0 {
+// run repeats each job every second, in a goroutine of its own.
+func (p process) run(ctx context.Context, jobs ...func(context.Context) error) error {
+	defer p.pool.Close(ctx)                        // leaves prepared transactions to a committer
+	if err := p.pool.Initialize(ctx); err != nil { // aborts what a predecessor has left open
 		return err
 	}
-	txn, err := pool.Prepare(ctx, func(ctx context.Context, session *txnsession.Session) error {
-		out, err := producer.For(session)
+	var running sync.WaitGroup
+	for _, job := range jobs {
+		running.Go(func() {
+			for ; ctx.Err() == nil && p.pool.Err() == nil; time.Sleep(time.Second) {
+				if err := job(ctx); err != nil && ctx.Err() == nil {
+					slog.Warn("retrying", "err", err)
+				}
+			}
+		})
+	}
+	running.Wait()
+	return p.pool.Err()
+}
+
+func (p process) writeDue(ctx context.Context) error {
+	for {
+		id, records, err := p.db.due(ctx, p.name)
+		if err != nil || len(records) == 0 {
+			return err
+		}
+		txn, err := p.pool.Prepare(ctx, func(ctx context.Context, session *txnsession.Session) error {
+			out, err := producer.For(session)
+			if err != nil {
+				return err
+			}
+			return out.ProduceSync(ctx, records...).FirstErr()
+		})
+		if err == nil {
+			err = p.saveOrAbort(ctx, txn, func(ctx context.Context) (bool, error) { return p.db.save(ctx, id, txn) })
+		}
 		if err != nil {
 			return err
 		}
-		return out.ProduceSync(ctx, records...).FirstErr()
-	})
-	if err != nil {
-		return err // nothing is prepared, and the batch stays due
-	}
-	for { // an unsaved transaction would block consumers until its timeout
-		err := db.save(context.WithoutCancel(ctx), id, txn) // also at a shutdown
-		if err == nil || ctx.Err() != nil {
-			return err
-		}
-		slog.Warn("unable to save a transaction", "err", err)
-		time.Sleep(time.Second)
 	}
 }
 
-func runCommitter(ctx context.Context, committer *txnsession.Committer, db store) {
-	for ctx.Err() == nil {
-		_ = commitSaved(ctx, committer, db) // it logs its error
-		time.Sleep(time.Second)
-	}
-}
-
-func commitSaved(ctx context.Context, committer *txnsession.Committer, db store) error {
-	pending, err := db.pending(ctx)
+func (p process) commitPending(ctx context.Context) error {
+	pending, err := p.db.pending(ctx)
 	attempt, cancel := context.WithTimeout(ctx, 30*time.Second) // Commit retries until then
 	defer cancel()
-	for _, r := range committer.Commit(attempt, pending) {
+	for _, r := range p.committer.Commit(attempt, pending) {
 		switch r.Status {
-		case txnsession.WasCommitted, txnsession.WasAborted:
-			err = errors.Join(err, db.finish(ctx, r))
+		case txnsession.WasCommitted:
+			err = errors.Join(err, p.db.markDone(ctx, r.Txn))
+		case txnsession.WasAborted:
+			slog.Warn("a saved transaction was aborted", "err", r.Err)
+			err = errors.Join(err, p.db.markAborted(ctx, r.Txn))
 		case txnsession.OutcomeUnknown, txnsession.NotTried: // stays pending
 			err = errors.Join(err, r.Err)
 		}
 	}
-	if err != nil && ctx.Err() == nil {
-		slog.Warn("transactions are still pending", "err", err)
-	}
 	return err
 }
 
-// store has the batches. One is due while it has no transaction, pending while it has one, and then done or due again.
+func (p process) redoAborted(ctx context.Context) error {
+	aborted, errs := p.db.aborted(ctx)
+	for _, old := range aborted {
+		txn, err := p.pool.Prepare(ctx, func(ctx context.Context, session *txnsession.Session) error {
+			return producer.Redo(ctx, session, old)
+		})
+		if err == nil {
+			err = p.saveOrAbort(ctx, txn, func(ctx context.Context) (bool, error) { return p.db.replace(ctx, old, txn) })
+		}
+		if err != nil { // continue with the others
+			errs = errors.Join(errs, fmt.Errorf("unable to redo %s: %w", old, err))
+		}
+	}
+	return errs
+}
+
+// saveOrAbort aborts txn only if the store rejects it. Left open, it would block consumers until its timeout.
+func (p process) saveOrAbort(ctx context.Context, txn txnsession.PreparedTxn, save func(context.Context) (bool, error)) error {
+	isSaved, err := save(context.WithoutCancel(ctx)) // also at a shutdown
+	for err != nil && ctx.Err() == nil {
+		slog.Warn("unable to save a transaction", "err", err)
+		time.Sleep(time.Second)
+		isSaved, err = save(context.WithoutCancel(ctx))
+	}
+	if isSaved || err != nil {
+		return err
+	}
+	session, err := txnsession.ResumePrepared(p.nc, txn)
+	if err != nil {
+		return err
+	}
+	defer session.Close(ctx)
+	return session.Abort(ctx)
+}
+
+// store has the batches. One is due while it has no transaction, then pending or aborted, and finally done.
 type store struct{ *sql.DB }
 
 const schema = `CREATE TABLE IF NOT EXISTS batches (
-	id integer PRIMARY KEY, writer text NOT NULL, lines text NOT NULL,
-	txn text UNIQUE, done boolean NOT NULL DEFAULT false);
+	id integer PRIMARY KEY, writer text NOT NULL, lines text NOT NULL, txn text,
+	aborted boolean NOT NULL DEFAULT false, done boolean NOT NULL DEFAULT false);
+CREATE INDEX IF NOT EXISTS saved_batches ON batches (id) WHERE txn IS NOT NULL;
 CREATE INDEX IF NOT EXISTS due_batches ON batches (writer, id) WHERE NOT done`
 
-// due returns a batch that the writer must write, with a record for each line. If none is due, it waits a second.
+// due returns a batch that the writer must write, with a record for each line. It returns no records if none is due.
 func (db store) due(ctx context.Context, writer string) (id int64, records []*kgo.Record, _ error) {
 	const query = `SELECT id, lines FROM batches WHERE writer = $1 AND txn IS NULL AND NOT done ORDER BY id LIMIT 1`
 	var lines string
 	err := db.QueryRowContext(ctx, query, writer).Scan(&id, &lines)
 	if errors.Is(err, sql.ErrNoRows) {
-		time.Sleep(time.Second)
 		return 0, nil, nil
 	} else if err != nil {
 		return 0, nil, err
@@ -122,15 +153,47 @@ func (db store) due(ctx context.Context, writer string) (id int64, records []*kg
 	return id, records, nil
 }
 
-// save records that a batch is in txn. It does nothing unless the batch is due, so it can be repeated.
-func (db store) save(ctx context.Context, id int64, txn txnsession.PreparedTxn) error {
-	_, err := db.ExecContext(ctx, `UPDATE batches SET txn = $1 WHERE id = $2 AND txn IS NULL AND NOT done`, txn, id)
+// save gives a due batch its transaction, and erases its lines. It reports whether the batch has txn, so it can be repeated.
+func (db store) save(ctx context.Context, id int64, txn txnsession.PreparedTxn) (bool, error) {
+	return db.update(ctx, `UPDATE batches SET txn = $1, lines = '' WHERE id = $2 AND (txn IS NULL OR txn = $1) AND NOT done`, txn, id)
+}
+
+// replace gives the batch of an aborted transaction its copy. It reports whether the batch has txn, as save does.
+func (db store) replace(ctx context.Context, old, txn txnsession.PreparedTxn) (bool, error) {
+	return db.update(ctx, `UPDATE batches SET txn = $1, aborted = false WHERE txn = $2 OR txn = $1`, txn, old)
+}
+
+// markDone and markAborted do nothing if another committer has finished or replaced txn.
+func (db store) markDone(ctx context.Context, txn txnsession.PreparedTxn) error {
+	_, err := db.update(ctx, `UPDATE batches SET txn = NULL, done = true WHERE txn = $1`, txn)
 	return err
 }
 
-// pending returns the transactions that are saved and not finished.
-func (db store) pending(ctx context.Context) (txns []txnsession.PreparedTxn, _ error) {
-	rows, err := db.QueryContext(ctx, `SELECT txn FROM batches WHERE txn IS NOT NULL`)
+func (db store) markAborted(ctx context.Context, txn txnsession.PreparedTxn) error {
+	_, err := db.update(ctx, `UPDATE batches SET aborted = true WHERE txn = $1`, txn)
+	return err
+}
+
+func (db store) pending(ctx context.Context) ([]txnsession.PreparedTxn, error) {
+	return db.transactions(ctx, `SELECT txn FROM batches WHERE txn IS NOT NULL AND NOT aborted`)
+}
+
+func (db store) aborted(ctx context.Context) ([]txnsession.PreparedTxn, error) {
+	return db.transactions(ctx, `SELECT txn FROM batches WHERE txn IS NOT NULL AND aborted ORDER BY id`)
+}
+
+// update reports whether the statement has matched a row.
+func (db store) update(ctx context.Context, statement string, args ...any) (bool, error) {
+	result, err := db.ExecContext(ctx, statement, args...)
+	if err != nil {
+		return false, err
+	}
+	n, err := result.RowsAffected()
+	return n > 0, err
+}
+
+func (db store) transactions(ctx context.Context, query string) (txns []txnsession.PreparedTxn, _ error) {
+	rows, err := db.QueryContext(ctx, query)
 	if err != nil {
 		return nil, err
 	}
@@ -145,22 +208,17 @@ func (db store) pending(ctx context.Context) (txns []txnsession.PreparedTxn, _ e
 	return txns, rows.Err()
 }
 
-// finish makes the batch of an ended transaction done or due again. It does nothing if another process was first.
-func (db store) finish(ctx context.Context, r txnsession.CommitResult) error {
-	isCommitted := r.Status == txnsession.WasCommitted
-	if !isCommitted {
-		slog.Warn("a batch is due again", "err", r.Err)
-	}
-	_, err := db.ExecContext(ctx, `UPDATE batches SET txn = NULL, done = $1 WHERE txn = $2`, isCommitted, r.Txn)
-	return err
-}
-
 func main() {
 	brokers := flag.String("brokers", "localhost:9092", "the seed brokers, separated by commas")
 	path := flag.String("store", "batches.db", "the SQLite file that all processes share")
-	name := flag.String("name", "writer", "this writer's own name, which it keeps across restarts")
-	isCommitter := flag.Bool("committer", false, "be the committer instead of a writer")
+	name := flag.String("name", "", "this process's own name, which it keeps across restarts (required)")
+	timeout := flag.Duration("timeout", 10*time.Minute, "the transaction timeout")
+	isCommitter := flag.Bool("committer", false, "be a committer instead of a writer")
 	flag.Parse()
+	if *name == "" {
+		flag.Usage()
+		os.Exit(2)
+	}
 	err := func() error {
 		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 		defer stop()
@@ -172,20 +230,21 @@ func main() {
 		if _, err := db.ExecContext(ctx, schema); err != nil {
 			return err
 		}
-		nc, err := netclient.New(kgo.SeedBrokers(strings.Split(*brokers, ",")...))
-		if err != nil {
+		p := process{name: *name, db: store{db}}
+		if p.nc, err = netclient.New(kgo.SeedBrokers(strings.Split(*brokers, ",")...)); err != nil {
 			return err
 		}
-		defer nc.Close()
-		committer, err := txnsession.NewCommitter(nc)
-		if err != nil {
+		defer p.nc.Close()
+		if p.pool, err = txnsession.NewPool(p.nc, *name, 4, txnsession.TransactionTimeout(*timeout)); err != nil {
 			return err
 		}
-		if *isCommitter {
-			runCommitter(ctx, committer, store{db})
-			return nil
+		if !*isCommitter {
+			return p.run(ctx, p.writeDue)
 		}
-		return runWriter(ctx, nc, committer, store{db}, *name)
+		if p.committer, err = txnsession.NewCommitter(p.nc); err != nil {
+			return err
+		}
+		return p.run(ctx, p.commitPending, p.redoAborted)
 	}()
 	if err != nil && !errors.Is(err, context.Canceled) {
 		slog.Error("the process has stopped", "err", err)

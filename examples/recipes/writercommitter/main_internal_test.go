@@ -9,11 +9,12 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kmsg"
 	"modernc.org/sqlite"
 
 	"github.com/ktxn/ktxn/examples/recipes/internal/recipetest"
 	"github.com/ktxn/ktxn/internal/testkit/outage"
+	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
 
@@ -36,6 +37,32 @@ func insert(t *testing.T, db store, writer, lines string) {
 	require.NoError(t, err)
 }
 
+// newProcess does what main does, with the default timeout.
+func newProcess(nc *netclient.Client, db store, name string) (process, error) {
+	pool, err := txnsession.NewPool(nc, name, 4, txnsession.TransactionTimeout(10*time.Minute))
+	if err != nil {
+		return process{}, err
+	}
+	committer, err := txnsession.NewCommitter(nc)
+	return process{name: name, db: db, nc: nc, pool: pool, committer: committer}, err
+}
+
+func runWriter(ctx context.Context, nc *netclient.Client, db store, name string) error {
+	p, err := newProcess(nc, db, name)
+	if err != nil {
+		return err
+	}
+	return p.run(ctx, p.writeDue)
+}
+
+func runCommitter(ctx context.Context, nc *netclient.Client, db store, name string) error {
+	p, err := newProcess(nc, db, name)
+	if err != nil {
+		return err
+	}
+	return p.run(ctx, p.commitPending, p.redoAborted)
+}
+
 func newRecipe(t *testing.T) recipetest.Recipe {
 	db := open(t, filepath.Join(t.TempDir(), "batches.db"))
 	return recipeWith(t, db, db)
@@ -45,11 +72,10 @@ func newRecipe(t *testing.T) recipetest.Recipe {
 func recipeWith(t *testing.T, db, input store) recipetest.Recipe {
 	return recipetest.Recipe{
 		Work: func(ctx context.Context, p *recipetest.Process) error {
-			return runWriter(ctx, p.Client, p.Committer, db, p.Name)
+			return runWriter(ctx, p.Client, db, p.Name)
 		},
 		Commit: func(ctx context.Context, p *recipetest.Process) error {
-			runCommitter(ctx, p.Committer, db)
-			return nil
+			return runCommitter(ctx, p.Client, db, p.Name)
 		},
 		Order: func(value string) { insert(t, input, "biller", value) },
 	}
@@ -75,41 +101,6 @@ func TestEachBatchIsWrittenOnceIfTheStoreIsDownForAnHour(t *testing.T) {
 	}
 }
 
-func withoutCommitter(t *testing.T) recipetest.Recipe {
-	recipe := newRecipe(t)
-	recipe.Commit = nil
-	return recipe
-}
-
-func TestRestartedWriterCommitsWhatWasSavedWithoutACommitter(t *testing.T) {
-	recipetest.Play(t, withoutCommitter, func(s *recipetest.Scene) {
-		s.Order(3)
-		w := s.StartWorker("biller")
-		<-time.After(5 * time.Second)
-		require.NoError(s.T, w.Stop())
-		s.RequireBilledAfter(5*time.Second, s.StartWorker("biller"))
-	})
-}
-
-func TestWriterThatIsStoppedBeforeItCanCommitLeavesWhatWasSaved(t *testing.T) {
-	recipetest.Play(t, withoutCommitter, func(s *recipetest.Scene) {
-		s.Order(3)
-		w := s.StartWorker("biller")
-		<-time.After(5 * time.Second)
-		require.NoError(s.T, w.Stop())
-
-		commits := s.Inject(txntest.Fault{Key: int16(kmsg.EndTxn), Node: txntest.AnyNode, Action: txntest.CutBefore, Times: -1})
-		w = s.StartWorker("biller")
-		<-time.After(recipetest.Moment)
-		require.False(s.T, w.HasExited())
-		require.NoError(s.T, w.Stop())
-		require.Positive(s.T, commits.Hits())
-		commits.Remove()
-
-		s.RequireBilledAfter(5*time.Second, s.StartWorker("biller"))
-	})
-}
-
 func TestMainPreparesOrCommitsUntilItIsInterrupted(t *testing.T) {
 	e := recipetest.New(t, txntest.SeedTopics(1, "bills"))
 	path := filepath.Join(t.TempDir(), "batches.db")
@@ -123,6 +114,6 @@ func TestMainPreparesOrCommitsUntilItIsInterrupted(t *testing.T) {
 		}, time.Minute, 10*time.Millisecond)
 	}
 	recipetest.RunMain(t, main, awaitSaved, append(args, "-name", "writer-a")...)
-	recipetest.RunMain(t, main, func() { e.Await("bills", 2) }, append(args, "-committer")...)
+	recipetest.RunMain(t, main, func() { e.Await("bills", 2) }, append(args, "-name", "committer-a", "-committer")...)
 	require.Equal(t, []string{"tea", "cake"}, e.Values("bills"))
 }
