@@ -245,7 +245,7 @@ func TestTimeoutAboveTheSlowestTransactionLetsItCommit(t *testing.T) {
 	})
 }
 
-// docs/two-phase-commit.md advises a timeout above the longest recovery.
+// docs/two-phase-commit.md advises a timeout above the usual recovery time.
 func TestTimeoutAboveTheRecoveryTimeKeepsASavedTransaction(t *testing.T) {
 	bubble.FollowedAndIgnored(t, func(t *testing.T, e *bubble.Env, isFollowed bool) {
 		saved := crashAfterPrepare(e, "tea", bubble.IfFollowed(isFollowed, []txnsession.Opt{txnsession.TransactionTimeout(10 * time.Minute)}, nil)...)

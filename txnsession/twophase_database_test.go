@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -55,7 +56,7 @@ func bothOrNeither(ctx context.Context, db *sql.DB, session *txnsession.Session,
 	return nil
 }
 
-// recoverBoth is a snippet of docs/two-phase-commit.md.
+// recoverBoth and redoStored are a snippet of docs/two-phase-commit.md.
 func recoverBoth(ctx context.Context, db *sql.DB, session *txnsession.Session) error {
 	var stored txnsession.PreparedTxn
 	// FOR UPDATE waits for a database commit that is still in flight.
@@ -63,7 +64,11 @@ func recoverBoth(ctx context.Context, db *sql.DB, session *txnsession.Session) e
 		return err
 	}
 	if stored != (txnsession.PreparedTxn{}) { // not NULL
-		if err := resume(ctx, session.Client(), stored); err != nil {
+		err := resume(ctx, session.Client(), stored)
+		if txnsession.IsNotCommitted(err) { // as after its timeout
+			err = redoStored(ctx, db, session, stored)
+		}
+		if err != nil {
 			return err
 		}
 		// Kafka eventually forgets the outcome, so do not check it again.
@@ -72,6 +77,30 @@ func recoverBoth(ctx context.Context, db *sql.DB, session *txnsession.Session) e
 		}
 	}
 	return session.Initialize(ctx) // aborts an undecided transaction
+}
+
+func redoStored(ctx context.Context, db *sql.DB, session *txnsession.Session, aborted txnsession.PreparedTxn) error {
+	if err := session.Initialize(ctx); err != nil { // aborts a copy that an earlier recovery did not store
+		return err
+	}
+	if err := session.Begin(ctx); err != nil {
+		return err
+	}
+	if err := producer.Redo(ctx, session, aborted); err != nil {
+		return err
+	}
+	redone, err := session.Prepare(ctx)
+	if err != nil {
+		return err
+	}
+	result, err := db.ExecContext(ctx, "UPDATE kafka SET prepared = $1 WHERE prepared = $2", redone, aborted)
+	if err != nil {
+		return err
+	}
+	if n, err := result.RowsAffected(); n == 0 { // an earlier recovery's UPDATE has arrived late
+		return errors.Join(err, errNeedsRecovery)
+	}
+	return session.Commit(ctx)
 }
 
 // shopApp is an application that writes each order to a database and to Kafka.
@@ -207,39 +236,50 @@ func TestRecoveryBesideARunningWriterLosesItsRecords(t *testing.T) {
 	})
 }
 
-// Recovery finds that the saved transaction has timed out. The process repeats its records, and is killed after that commit.
-// docs/two-phase-commit.md advises replacing the stored value before the commit.
-func TestRecordsOfATimedOutTransactionAreRepeatedOnce(t *testing.T) {
-	for name, isFollowed := range map[string]bool{"replaced before the commit": true, "not replaced yet": false} {
+// timeOut leaves an order in the database whose Kafka transaction has timed out.
+func (s *shopApp) timeOut(order string) {
+	s.fake.failAt = "COMMIT response"
+	require.ErrorIs(s.T, s.order(s.T.Context(), order), errNeedsRecovery)
+	s.Cluster.Advance(2 * time.Minute)
+	s.RequireOpen()
+}
+
+// docs/two-phase-commit.md advises trying a failed recovery again with a new session.
+func TestRecoveryRedoesATimedOutTransactionOnce(t *testing.T) {
+	failAt := func(step string) func(*shopApp) {
+		return func(s *shopApp) {
+			s.fake.failAt = step
+			require.ErrorIs(s.T, s.restart(), errDatabase)
+		}
+	}
+	for name, failFirst := range map[string]func(*shopApp){
+		"at the first attempt":            func(*shopApp) {},
+		"after the replacement failed":    failAt("UPDATE"),
+		"after its response was lost":     failAt("UPDATE response"),
+		"after a crash behind the commit": failAt("UPDATE kafka SET prepared = NULL"),
+		"after the copy timed out": func(s *shopApp) {
+			failAt("UPDATE response")(s)
+			s.Cluster.Advance(2 * time.Minute)
+		},
+		"after a late replacement": func(s *shopApp) {
+			aborted := s.fake.prepared
+			failAt("UPDATE response")(s)
+			s.fake.prepared, s.fake.afterSelect = aborted, s.fake.prepared
+			require.ErrorIs(s.T, s.restart(), errNeedsRecovery)
+		},
+	} {
 		t.Run(name, func(t *testing.T) {
 			withShop(t, func(t *testing.T, s *shopApp) {
-				s.fake.failAt = "COMMIT response"
-				require.ErrorIs(t, s.order(t.Context(), "second"), errNeedsRecovery)
-				s.Cluster.Advance(2 * time.Minute)
-				for range 2 {
-					err := s.restart()
-					if err == nil {
-						break
-					}
-					require.True(t, txnsession.IsNotCommitted(err), "%v", err)
-					s.repeat(t.Context(), "second", isFollowed)
-				}
-				s.RequireOrders(bubble.IfFollowed(isFollowed, "first second", "first second second")) //nolint:dupword // the duplicate is the harm
+				s.timeOut("second")
+				failFirst(s)
+				require.NoError(t, s.restart())
+				s.requireBoth("first", "second")
+				require.NoError(t, s.order(t.Context(), "third"), "the session is usable")
+				require.NoError(t, s.restart())
+				s.requireBoth("first", "second", "third")
 			})
 		})
 	}
-}
-
-func (s *shopApp) repeat(ctx context.Context, order string, replacesStored bool) {
-	require.NoError(s.T, s.session.Initialize(ctx))
-	s.Begin(s.session, order)
-	prepared, err := s.session.Prepare(ctx)
-	require.NoError(s.T, err)
-	if replacesStored {
-		_, err = s.db.ExecContext(ctx, "UPDATE kafka SET prepared = $1", prepared)
-		require.NoError(s.T, err)
-	}
-	require.NoError(s.T, s.session.Commit(ctx))
 }
 
 // docs/reference/prepared-transactions.md advises clearing the stored value after the Kafka commit.

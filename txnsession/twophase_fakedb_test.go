@@ -17,9 +17,11 @@ var errDatabase = errors.New("injected database error")
 type fakeDB struct {
 	tables          // committed
 	pending *tables // nil outside a transaction
-	// failAt is the step that fails once: a statement's first word, or
-	// "COMMIT response" for a commit that is applied but returns an error.
+	// failAt is the step that fails once: a statement, or its first word. With "COMMIT response" or
+	// "UPDATE response", the step is applied but returns an error.
 	failAt string
+	// afterSelect is a value that a late UPDATE stores right after the next SELECT, or nil.
+	afterSelect driver.Value
 }
 
 type tables struct {
@@ -65,7 +67,8 @@ func (db *fakeDB) Rollback() error {
 }
 
 func (db *fakeDB) ExecContext(_ context.Context, query string, args []driver.NamedValue) (driver.Result, error) {
-	if err := db.step(strings.Fields(query)[0]); err != nil {
+	verb := strings.Fields(query)[0]
+	if err := errors.Join(db.step(query), db.step(verb)); err != nil {
 		return nil, err
 	}
 	target := db.pending
@@ -77,19 +80,28 @@ func (db *fakeDB) ExecContext(_ context.Context, query string, args []driver.Nam
 		target.orders = append(target.orders, fmt.Sprint(args[0].Value))
 	case "UPDATE kafka SET prepared = $1":
 		target.prepared = args[0].Value
+	case "UPDATE kafka SET prepared = $1 WHERE prepared = $2":
+		if target.prepared != args[1].Value {
+			return driver.RowsAffected(0), nil
+		}
+		target.prepared = args[0].Value
 	case "UPDATE kafka SET prepared = NULL":
 		target.prepared = nil
 	default:
 		return nil, fmt.Errorf("unknown statement %q", query)
 	}
-	return driver.RowsAffected(1), nil
+	return driver.RowsAffected(1), db.step(verb + " response")
 }
 
 func (db *fakeDB) QueryContext(_ context.Context, query string, _ []driver.NamedValue) (driver.Rows, error) {
 	if query != "SELECT prepared FROM kafka FOR UPDATE" {
 		return nil, fmt.Errorf("unknown query %q", query)
 	}
-	return &oneRow{value: db.prepared}, nil
+	row := &oneRow{value: db.prepared}
+	if db.afterSelect != nil {
+		db.prepared, db.afterSelect = db.afterSelect, nil
+	}
+	return row, nil
 }
 
 type oneRow struct {
