@@ -3,6 +3,7 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -11,12 +12,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
 
-// commit commits the transactions that write has stored in file, and aborts those
-// of the same prefix that were prepared and never stored. It runs in a process of
-// its own, which has neither a producer nor the writer's sessions.
+// commit commits the transactions that write has stored in file, and redoes those that Kafka
+// has aborted. It aborts those of the same prefix that were prepared and never stored. It runs
+// in a process of its own, without the writer's sessions or input. Only one may run at a time.
 func commit(ctx context.Context, brokers []string, prefix, file string, out io.Writer) error {
 	prepared, err := load(file)
 	if err != nil {
@@ -44,11 +46,21 @@ func commit(ctx context.Context, brokers []string, prefix, file string, out io.W
 		}
 	}
 	fmt.Fprintf(out, "committer %d: committed %d of the %d stored transactions in %v\n", os.Getpid(), committed, len(prepared), took.Round(time.Millisecond))
-	if err := results.FirstErr(); err != nil {
-		// If an outcome is unknown or a commit was not tried, run this again: a
-		// transaction that is committed already is a success. If a transaction was
-		// aborted, its records are lost, and an operator must be alerted.
-		return err
+	var errs error
+	for i, r := range results {
+		err := r.Err
+		if r.Status == txnsession.WasAborted { // as at its timeout
+			fmt.Fprintf(out, "committer %d: redoing the aborted transaction of %s\n", os.Getpid(), r.Txn.TransactionalID)
+			err = redo(ctx, nc, fmt.Sprintf("%s-redo-%d", prefix, i), r.Txn, func(redone txnsession.PreparedTxn) error {
+				prepared[i] = redone
+				return store(file, prepared)
+			})
+		}
+		errs = errors.Join(errs, err)
+	}
+	if errs != nil {
+		// Run this again: a transaction that is committed already is a success.
+		return errs
 	}
 
 	// A transaction that was prepared and never stored belongs to no checkpoint.
@@ -59,6 +71,33 @@ func commit(ctx context.Context, brokers []string, prefix, file string, out io.W
 	aborted := committer.AbortLeftovers(ctx, left)
 	fmt.Fprintf(out, "committer %d: aborted the transactions that were never stored: %d\n", os.Getpid(), len(left))
 	return aborted.FirstErr()
+}
+
+// redo copies the records of an aborted transaction into a new one, and commits that. It saves
+// the copy first: after a crash, the next committer would otherwise make a second one.
+func redo(ctx context.Context, nc *netclient.Client, id string, aborted txnsession.PreparedTxn, save func(txnsession.PreparedTxn) error) error {
+	s, err := txnsession.New(nc, id)
+	if err != nil {
+		return err
+	}
+	defer s.Close(ctx) // aborts the copy unless it is prepared
+	if err := s.Initialize(ctx); err != nil {
+		return err
+	}
+	if err := s.Begin(ctx); err != nil {
+		return err
+	}
+	if err := producer.Redo(ctx, s, aborted); err != nil {
+		return err
+	}
+	redone, err := s.Prepare(ctx)
+	if err != nil {
+		return err
+	}
+	if err := save(redone); err != nil {
+		return err
+	}
+	return s.Commit(ctx)
 }
 
 // load reads the file that store has written.

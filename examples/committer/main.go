@@ -1,7 +1,7 @@
 // Command committer commits transactions that another process has prepared, as Flink's
 // committer does. One process writes records, prepares the transactions, stores their
-// identities in a file, and is killed. Another process commits them all. It needs no
-// producer, and takes over no transactional ID.
+// identities in a file, and is killed. Another process commits them all. It takes over
+// none of the writer's transactional IDs, and redoes any transaction that has timed out.
 //
 //	go run ./examples/committer                          on an in-process cluster
 //	go run ./examples/committer -brokers host:9092,...   on your cluster

@@ -2,13 +2,16 @@ package main
 
 import (
 	"os"
+	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/ktxn/ktxn/examples/internal/examplekit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 func requireAll(t *testing.T, brokers string) {
@@ -21,6 +24,29 @@ func requireAll(t *testing.T, brokers string) {
 }
 
 func TestEmbedded(t *testing.T) { requireAll(t, "") }
+
+func TestStoredTransactionsOutliveTheirTimeout(t *testing.T) {
+	cluster := txntest.NewCluster(t, txntest.SeedTopics(1, "out"))
+	nc, err := cluster.NewClient()
+	require.NoError(t, err)
+	defer nc.Close()
+	file := filepath.Join(t.TempDir(), "prepared")
+	require.NoError(t, write(t.Context(), nc, "out", "sink", file, 2))
+	cluster.Advance(11 * time.Minute)
+
+	for _, committed := range []string{"committed 0 of the 2", "committed 2 of the 2"} {
+		var out strings.Builder
+		require.NoError(t, commit(t.Context(), cluster.ListenAddrs(), "sink", file, &out))
+		require.Contains(t, out.String(), committed)
+		records, err := cluster.ReadCommitted(t.Context(), "out")
+		require.NoError(t, err)
+		var values []string
+		for _, r := range records {
+			values = append(values, string(r.Value))
+		}
+		require.Equal(t, []string{"0/0", "0/1", "0/2", "1/0", "1/1", "1/2"}, values)
+	}
+}
 
 func TestRealKafka(t *testing.T) {
 	kafkatest.Needs(t, kafkatest.DescribeTransactions)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -39,8 +40,7 @@ func write(ctx context.Context, nc *netclient.Client, topic, prefix, file string
 // prepare writes and prepares the i-th transaction.
 func prepare(ctx context.Context, nc *netclient.Client, topic, prefix string, i int) (txnsession.PreparedTxn, error) {
 	var none txnsession.PreparedTxn
-	// The transaction must stay open until a committer runs. Two-phase commit (KIP-939) would
-	// remove the timeout.
+	// If the transaction times out before a committer runs, that committer has to redo it.
 	s, err := txnsession.New(nc, fmt.Sprintf("%s-%d", prefix, i), txnsession.TransactionTimeout(10*time.Minute))
 	if err != nil {
 		return none, err
@@ -66,9 +66,10 @@ func prepare(ctx context.Context, nc *netclient.Client, topic, prefix string, i 
 
 func valueOf(txn, record int) string { return fmt.Sprintf("%d/%d", txn, record) }
 
-// store writes a line for each transaction and returns once they are on disk.
+// store writes a line for each transaction and returns once they are on disk. It replaces
+// the file atomically, because the file is the only way to find the records of an aborted transaction.
 func store(name string, prepared []txnsession.PreparedTxn) error {
-	f, err := os.Create(name)
+	f, err := os.Create(name + ".new")
 	if err != nil {
 		return err
 	}
@@ -82,5 +83,16 @@ func store(name string, prepared []txnsession.PreparedTxn) error {
 		_ = f.Close()
 		return err
 	}
-	return f.Close()
+	if err := f.Close(); err != nil {
+		return err
+	}
+	if err := os.Rename(f.Name(), name); err != nil {
+		return err
+	}
+	dir, err := os.Open(filepath.Dir(name))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return dir.Sync()
 }

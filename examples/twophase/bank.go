@@ -46,18 +46,29 @@ func (b *bank) work(ctx context.Context, brokers []string, upTo int) (err error)
 	if err != nil {
 		return err
 	}
-	last := 0
+	var last entry
+	isAborted := false
 	if len(journal) > 0 {
-		last = journal[len(journal)-1].Transfer
-		if err := b.finish(ctx, journal[len(journal)-1]); err != nil {
+		last = journal[len(journal)-1]
+		err := b.finish(ctx, last)
+		isAborted = txnsession.IsNotCommitted(err) // as at its timeout
+		if err != nil && !isAborted {
 			return err
 		}
 	}
 	if err := b.start(ctx); err != nil {
 		return err
 	}
-	for n := last + 1; n <= upTo; n++ {
-		if err := b.transfer(ctx, n); err != nil {
+	if isAborted {
+		b.logf("bank: redoing transfer %d, which Kafka has aborted", last.Transfer)
+		redo := func() error { return producer.Redo(ctx, b.session, last.Txn) }
+		if err := b.transfer(ctx, last.Transfer, redo); err != nil {
+			return fmt.Errorf("redoing transfer %d: %w", last.Transfer, err)
+		}
+	}
+	for n := last.Transfer + 1; n <= upTo; n++ {
+		write := func() error { return b.producer.ProduceSync(ctx, kgo.StringRecord(strconv.Itoa(n))).FirstErr() }
+		if err := b.transfer(ctx, n, write); err != nil {
 			return fmt.Errorf("transfer %d: %w", n, err)
 		}
 	}
@@ -77,10 +88,7 @@ func (b *bank) finish(ctx context.Context, e entry) error {
 		err = s.Commit(ctx)
 	}
 	if err != nil {
-		// IsNotCommitted here means that the coordinator has aborted the transaction
-		// at its timeout: the journal has a transfer that Kafka will never have. With
-		// two-phase commit (KIP-939, -2pc) there is no timeout.
-		return fmt.Errorf("transfer %d is decided but cannot be committed: %w", e.Transfer, err)
+		return fmt.Errorf("committing transfer %d: %w", e.Transfer, err)
 	}
 	out, err := s.Outcome(ctx)
 	if err != nil {
@@ -108,12 +116,14 @@ func (b *bank) start(ctx context.Context) (err error) {
 	return b.session.Initialize(ctx)
 }
 
-// transfer makes one transfer in both places.
-func (b *bank) transfer(ctx context.Context, n int) error {
+// transfer makes one transfer in both places. write adds its record to the open transaction.
+func (b *bank) transfer(ctx context.Context, n int, write func() error) error {
 	if err := b.session.Begin(ctx); err != nil {
 		return err
 	}
-	b.producer.Produce(ctx, kgo.StringRecord(strconv.Itoa(n)), nil)
+	if err := write(); err != nil {
+		return errors.Join(err, b.session.Abort(ctx))
+	}
 
 	// Phase one. From here on Kafka can commit, even if this process is killed.
 	txn, err := b.session.Prepare(ctx)

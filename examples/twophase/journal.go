@@ -11,7 +11,7 @@ import (
 )
 
 // entry is one transfer in the journal, with the transaction in Kafka that
-// belongs to it: a row of the database.
+// belongs to it: a row of the database. A later entry for the same transfer replaces it.
 type entry struct {
 	Transfer int                    `json:"transfer"`
 	Txn      txnsession.PreparedTxn `json:"txn"`
@@ -54,6 +54,9 @@ func readJournal(name string) ([]entry, error) {
 		var e entry
 		if err := json.Unmarshal(scan.Bytes(), &e); err != nil {
 			return nil, err
+		}
+		if isRedone := len(all) > 0 && all[len(all)-1].Transfer == e.Transfer; isRedone {
+			all = all[:len(all)-1]
 		}
 		all = append(all, e)
 	}

@@ -1,7 +1,7 @@
 // Command twophase writes transfers to Kafka and to a journal, both or neither, even if its
 // process is killed between the two phases. The journal is a file that simulates a database.
 // It stores the identity of Kafka's transaction with each transfer, and a transfer in the
-// journal is decided.
+// journal is decided. If Kafka aborts its transaction, as at the timeout, the next process redoes it.
 //
 //	go run ./examples/twophase                          on an in-process cluster
 //	go run ./examples/twophase -brokers host:9092,...   on your cluster

@@ -1,12 +1,16 @@
 package main
 
 import (
+	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/ktxn/ktxn/examples/internal/examplekit"
+	"github.com/ktxn/ktxn/internal/testkit/child"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -24,6 +28,26 @@ func requireBoth(t *testing.T, cfg config) {
 func TestEmbedded(t *testing.T) {
 	requireBoth(t, config{})
 	requireBoth(t, config{twoPhase: true})
+}
+
+func TestDecidedTransferOutlivesItsTimeout(t *testing.T) {
+	embedded := txntest.NewCluster(t, txntest.SeedTopics(1, "transfers"))
+	cfg := config{brokers: strings.Join(embedded.ListenAddrs(), ","), topic: "transfers", journal: filepath.Join(t.TempDir(), "journal")}
+	var out strings.Builder
+	// The second and third processes die while they redo transfer 2.
+	for _, dieAfter := range []int{decided, prepared, decided, 0, 0} {
+		killed, err := child.Run(t.Context(), &out, "bank", "-brokers", cfg.brokers, "-topic", cfg.topic,
+			"-id", "bank", "-journal", cfg.journal, "-upto", "2", "-die", strconv.Itoa(dieAfter))
+		require.NoError(t, err, out.String())
+		require.Equal(t, dieAfter > 0, killed, out.String())
+		embedded.Advance(11 * time.Minute)
+	}
+	cluster, err := examplekit.Open(t.Context(), cfg.brokers)
+	require.NoError(t, err)
+	defer cluster.Close()
+	r, err := verify(t.Context(), cluster, cfg, &out)
+	require.NoError(t, err, out.String())
+	require.Equal(t, result{journal: []int{1, 2}, visible: []int{1, 2}, written: 5}, r)
 }
 
 func TestRealKafka(t *testing.T) {
