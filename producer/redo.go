@@ -20,7 +20,7 @@ var (
 	// ErrNotRedoable means that a PreparedTxn does not say where its records lie. A transaction with offsets or share
 	// acknowledgements needs no Redo, because its input is delivered again. For any other, produce the records from
 	// their source. That applies to a text that begins with ktxn1, to a PreparedTxn that was not returned by Prepare, and to a
-	// transaction that was written without this package.
+	// transaction that was written without this package, or to a broker that does not report every batch's offset.
 	ErrNotRedoable = errors.New("the PreparedTxn does not say where its records lie: if the transaction has offsets or share " +
 		"acknowledgements, its input is delivered again; otherwise, as for a ktxn1 text, produce its records from their source")
 	// ErrNotAborted means that a partition does not show the transaction as aborted. It is committed or still open,
@@ -57,7 +57,11 @@ type RecordsGoneError = spans.GoneError
 // partition cannot be read for a minute; you can then try again in another transaction.
 //
 // s may have any transactional ID. Redo uses the compression and buffer limits of its producers, or the defaults if it has
-// none, and buffers at most about 16 MiB. The netclient's hooks see each copy, so a tracing hook replaces its own header.
+// none, and buffers at most about 8 MiB. If a record fits its topic only with another codec than the default, first call
+// [For] with that kgo.ProducerBatchCompression.
+//
+// Brokers and the netclient's hooks treat a copy like any new record. So a topic with LogAppendTime gives it a new
+// timestamp, and a tracing hook replaces its own header.
 func Redo(ctx context.Context, s *txnsession.Session, aborted txnsession.PreparedTxn) error {
 	const op = "redo"
 	if s == nil {

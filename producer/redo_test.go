@@ -2,7 +2,10 @@ package producer_test
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/hex"
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -10,11 +13,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/kversion"
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
+	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
@@ -210,7 +216,7 @@ func TestRedoStaysWithinTheBufferLimits(t *testing.T) {
 	}{
 		"records":         {kgo.MaxBufferedRecords(7), 7},
 		"bytes":           {kgo.MaxBufferedBytes(3 * size), 3},
-		"no limit is set": {kgo.ProducerLinger(0), 16 << 20 / size},
+		"no limit is set": {kgo.ProducerLinger(0), 8 << 20 / size},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(t *testing.T, k *kit) {
@@ -259,4 +265,89 @@ func TestRedoContinuesAtANewLeader(t *testing.T) {
 			require.NoError(k, s.Abort(k.Ctx()))
 		}
 	})
+}
+
+// Kafka sends such responses while it reads from tiered storage, and while a restarted leader's high watermark is behind.
+func TestRedoRetriesAnEmptyResponse(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		saved := k.aborted(k.rec(0, "a"))
+		k.AwaitMarkers()
+		empty := func(_ kmsg.Request, resp kmsg.Response) {
+			resp.(*kmsg.FetchResponse).Topics[0].Partitions[0].RecordBatches = nil
+		}
+		s := k.session()
+		for skip := range 2 { // the proof, and then the copy
+			fault := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Skip: skip, Times: 3, Action: faultnet.Rewrite, Edit: empty})
+			k.redo(s, saved)
+			require.NoError(t, s.Abort(k.Ctx()))
+			require.Equal(t, 3, fault.Hits())
+		}
+	})
+}
+
+func TestRedoWorksWithAClientThatGetsNoTopicIDs(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		saved := k.aborted(k.rec(0, "a"))
+		k.nc = k.client(kgo.MaxVersions(kversion.V2_7_0()))
+		s := k.session()
+		require.NoError(t, s.Begin(k.Ctx()))
+		require.NoError(t, producer.Redo(k.Ctx(), s, saved))
+		require.NoError(t, s.Commit(k.Ctx()))
+		require.Equal(t, []string{"a"}, k.committed()[0])
+	})
+}
+
+func TestRedoKeepsNoRecordsOfOtherProducersWhileItsWritesStall(t *testing.T) {
+	const count, size = 40, 900_000
+	withCluster(t, func(k *kit, cluster *txntest.Cluster) {
+		s, p := k.start()
+		_, other := k.start(kgo.ProducerBatchCompression(kgo.NoCompression()))
+		require.NoError(k, s.Begin(k.Ctx()))
+		for range count {
+			require.NoError(k, p.ProduceSync(k.Ctx(), k.rec(0, "tiny")).FirstErr())
+			k.write(other, k.rec(0, strings.Repeat("x", size)))
+		}
+		saved := k.save(s)
+		s = k.takeOver(saved)
+		require.NoError(k, s.Begin(k.Ctx()))
+
+		before := liveHeap()
+		stall := cluster.Inject(txntest.Fault{
+			Key: int16(kmsg.Produce), Node: txntest.AnyNode, Times: -1, Action: txntest.Answer, Code: kerr.NotEnoughReplicas.Code,
+		})
+		result := make(chan error)
+		go func() { result <- producer.Redo(k.Ctx(), s, saved) }()
+		bubble.Pass(2 * time.Second)
+		growth := int64(liveHeap()) - int64(before)
+		stall.Remove()
+		require.NoError(k, <-result)
+		require.Positive(k, stall.Hits())
+		require.Less(k, growth, int64(count*size/3))
+	})
+}
+
+// Redo's comment advises this call of For.
+func TestRedoUsesTheCodecOfTheSessionsProducer(t *testing.T) {
+	inBubble(t, func(t *testing.T, k *kit) {
+		random := make([]byte, 750_000)
+		_, _ = rand.Read(random)
+		gzip := kgo.ProducerBatchCompression(kgo.GzipCompression())
+		_, p := k.start(gzip, kgo.ProducerBatchMaxBytes(2<<20))
+		saved := k.prepare(p, k.rec(0, hex.EncodeToString(random)))
+		s := k.takeOver(saved)
+		require.ErrorIs(t, k.redoFails(saved), kerr.MessageTooLarge, "snappy cannot shorten it")
+
+		_, err := producer.For(s, gzip)
+		require.NoError(t, err)
+		require.NoError(t, k.commitSaved(k.redo(s, saved)))
+		require.Len(t, k.Committed(), 1)
+	})
+}
+
+func liveHeap() uint64 {
+	runtime.GC()
+	runtime.GC() // for sync.Pool
+	var stats runtime.MemStats
+	runtime.ReadMemStats(&stats)
+	return stats.HeapAlloc
 }

@@ -87,7 +87,7 @@ func TestPreparedTxnTextIsStable(t *testing.T) {
 }
 
 func TestPreparedTxnTextWithSpansIsStable(t *testing.T) {
-	const text = "ktxn2:4711:3:2:0::b3V0,ab000000000000000000000000000001,2,99:AmEAAAAAAAAAAAAAAAAAAAAAAgAAAgAGb3V0qwAAAAAAAAAAAAAAAAAAAQQExgEKDowBgICAgEAEAA:orders:0"
+	const text = "ktxn2:4711:3:2:0::b3V0,ab000000000000000000000000000001,2,99:AmEAAAAAAAAAAAAAAAAAAAAAAgAAAgAGb3V0qwAAAAAAAAAAAAAAAAAAAQQExgEKDowBgICAgEAEAJyN0Hg:orders:0"
 	p, err := txnsession.ParsePreparedTxn(text)
 	require.NoError(t, err)
 	require.Equal(t, text, p.String())
@@ -164,7 +164,7 @@ func TestNothingPrepared(t *testing.T) {
 func FuzzParsePreparedTxn(f *testing.F) {
 	f.Add("ktxn1:4711:3:2:1796048110030::b3V0,ab000000000000000000000000000001,2,99:orders:0")
 	f.Add("ktxn1:1:0:0:0:e::a")
-	f.Add("ktxn2:1:0:2:0:::AmEAAAAAAAAAAAAAAAAAAAAAAgAAAgA:a")
+	f.Add("ktxn2:1:0:2:0:::AmEAAAAAAAAAAAAAAAAAAAAAAgAAAgCCOROL:a")
 	f.Add("4711:3")
 	f.Fuzz(func(t *testing.T, s string) {
 		if p, err := txnsession.ParsePreparedTxn(s); err == nil {

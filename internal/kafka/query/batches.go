@@ -1,9 +1,9 @@
 package query
 
 import (
-	"cmp"
 	"context"
 	"errors"
+	"iter"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -13,7 +13,7 @@ import (
 )
 
 // ReaderAsOfNow is [NewReader] for an ID that does not come from this client's cache. If the cache has another, it may be
-// the one that is behind, so it is refreshed first. A zero ID stands for the topic that has the name now.
+// the one that is behind, so it is refreshed first. If either ID is zero, only the name counts.
 func ReaderAsOfNow(ctx context.Context, tc *transport.Client, name string, id [16]byte) (Reader, error) {
 	ctx, cancel := withStepTimeout(ctx)
 	defer cancel()
@@ -23,7 +23,9 @@ func ReaderAsOfNow(ctx context.Context, tc *transport.Client, name string, id [1
 		if err != nil {
 			return kerr.IsRetriable(err), err
 		}
-		id = cmp.Or(id, t.ID)
+		if lacksID := id == [16]byte{} || t.ID == [16]byte{}; lacksID {
+			id = t.ID
+		}
 		if mayBeBehind := t.ID != id && !t.At.After(began); mayBeBehind {
 			return true, errors.New("its metadata is outdated")
 		}
@@ -35,33 +37,41 @@ func ReaderAsOfNow(ctx context.Context, tc *transport.Client, name string, id [1
 	return NewReader(tc, name, id), nil
 }
 
-// CommittedBatchAt fetches the batch at an offset with read_committed, and does not decode it. The response has no
-// batch if the offset is behind an open transaction.
-func (r Reader) CommittedBatchAt(ctx context.Context, partition int32, offset int64) (*kmsg.FetchResponseTopicPartition, error) {
-	return r.fetchBatches(ctx, partition, offset, func(ctx context.Context, leader int32, at transport.Position) (*kmsg.FetchResponseTopicPartition, error) {
-		return r.tc.FetchCommitted(ctx, leader, at, true)
+// CommittedBatchAt fetches the batch at an offset with read_committed, and does not decode it. The response may have no
+// batch, as when the offset is behind an open transaction.
+func (r Reader) CommittedBatchAt(ctx context.Context, partition int32, offset int64) (rp *kmsg.FetchResponseTopicPartition, err error) {
+	err = r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (retry bool, err error) {
+		rp, err = r.fetchByID(ctx, leader, partition, offset, func(ctx context.Context, leader int32, at transport.Position) (*kmsg.FetchResponseTopicPartition, error) {
+			return r.tc.FetchCommitted(ctx, leader, at, true)
+		})
+		return errors.Is(err, transport.ErrLeaderMoved), err
 	})
+	return rp, err
 }
 
-// BatchesFrom fetches a chunk that includes open and aborted transactions, and does not decode it.
-func (r Reader) BatchesFrom(ctx context.Context, partition int32, offset int64) (*kmsg.FetchResponseTopicPartition, error) {
-	return r.fetchBatches(ctx, partition, offset, r.tc.FetchUncommitted)
+// BatchesFrom fetches at least one batch from an offset that is known to have been written. It includes open and aborted
+// transactions, and decodes nothing.
+//
+// An empty response is retried, since it does not show that the records are gone. A leader also sends one while it reads
+// from tiered storage, and after a restart while its high watermark is behind.
+func (r Reader) BatchesFrom(ctx context.Context, partition int32, offset int64) (rp *kmsg.FetchResponseTopicPartition, err error) {
+	err = r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (retry bool, err error) {
+		rp, err = r.fetchByID(ctx, leader, partition, offset, r.tc.FetchUncommitted)
+		if err != nil {
+			return errors.Is(err, transport.ErrLeaderMoved), err
+		}
+		for b := range Batches(rp.RecordBatches) {
+			if b.NextOffset() > offset {
+				return false, nil
+			}
+		}
+		return true, errWithheld
+	})
+	return rp, err
 }
 
 // fetcher sends one Fetch to a leader.
 type fetcher func(ctx context.Context, leader int32, from transport.Position) (*kmsg.FetchResponseTopicPartition, error)
-
-// fetchBatches repeats a fetch while the leader moves, and while a new leader's high watermark is below the offset.
-func (r Reader) fetchBatches(ctx context.Context, partition int32, offset int64, fetch fetcher) (rp *kmsg.FetchResponseTopicPartition, err error) {
-	err = r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (retry bool, err error) {
-		rp, err = r.fetchByID(ctx, leader, partition, offset, fetch)
-		if err == nil && rp.HighWatermark < offset {
-			err = errWithheld
-		}
-		return errors.Is(err, transport.ErrLeaderMoved) || errors.Is(err, errWithheld), err
-	})
-	return rp, err
-}
 
 // fetchByID names the topic by its ID if the leader allows that.
 func (r Reader) fetchByID(ctx context.Context, leader, partition int32, offset int64, fetch fetcher) (*kmsg.FetchResponseTopicPartition, error) {
@@ -72,4 +82,39 @@ func (r Reader) fetchByID(ctx context.Context, leader, partition int32, offset i
 		return fetch(ctx, leader, from)
 	}
 	return rp, err
+}
+
+// Batch is a record batch whose records are not decoded.
+type Batch struct {
+	kmsg.RecordBatch
+
+	Raw []byte // the whole batch, as part of its response
+}
+
+// Batches yields the batches of a Fetch response. It stops at a truncated batch, with which a response may end, or at an
+// older message format.
+func Batches(raw []byte) iter.Seq[*Batch] {
+	const offsetAndLength, magic = 12, 2
+	return func(yield func(*Batch) bool) {
+		for rest := raw; ; {
+			b := new(Batch)
+			if b.ReadFrom(rest) != nil || b.Magic != magic {
+				return
+			}
+			b.Raw = rest[:offsetAndLength+int(b.Length)]
+			rest = rest[len(b.Raw):]
+			if !yield(b) {
+				return
+			}
+		}
+	}
+}
+
+// NextOffset returns the offset after the batch.
+func (b *Batch) NextOffset() int64 { return b.FirstOffset + int64(b.LastOffsetDelta) + 1 }
+
+// IsControl reports whether the batch has a control record, such as a transaction marker.
+func (b *Batch) IsControl() bool {
+	const controlBit = 0x20
+	return b.Attributes&controlBit != 0
 }

@@ -57,9 +57,10 @@ func (c *Client) FetchCommitted(ctx context.Context, leader int32, from Position
 	return c.fetch(ctx, leader, from, opts)
 }
 
-// FetchUncommitted is like Fetch, but neither waits for data nor decodes it.
+// FetchUncommitted is like Fetch for an offset that has been written, and does not decode the response.
 func (c *Client) FetchUncommitted(ctx context.Context, leader int32, from Position) (*kmsg.FetchResponseTopicPartition, error) {
-	return c.fetch(ctx, leader, from, fetchOpts{maxBytes: maxFetchBytes})
+	const remoteReadWait = 500 * time.Millisecond // before Kafka 3.8, a read from tiered storage gets only the request's wait
+	return c.fetch(ctx, leader, from, fetchOpts{wait: remoteReadWait, maxBytes: maxFetchBytes})
 }
 
 // BatchAt returns the batch that contains an offset, or the next one. Its records are not decoded.

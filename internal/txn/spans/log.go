@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"iter"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -63,54 +63,22 @@ func (l *log) explain(ctx context.Context, offset int64, err error) error {
 	return err
 }
 
-// batch is a record batch whose records are not decoded.
-type batch struct {
-	kmsg.RecordBatch
-
-	raw []byte
-}
-
-// batchesOf yields the whole batches of a response, which may end in the middle of one.
-func batchesOf(rp *kmsg.FetchResponseTopicPartition) iter.Seq[*batch] {
-	const offsetAndLength = 12
-	return func(yield func(*batch) bool) {
-		for rest := rp.RecordBatches; ; {
-			b := new(batch)
-			if b.ReadFrom(rest) != nil {
-				return
-			}
-			b.raw = rest[:offsetAndLength+int(b.Length)]
-			rest = rest[len(b.raw):]
-			if !yield(b) {
-				return
-			}
-		}
-	}
-}
-
-// end returns the offset after the batch.
-func (b *batch) end() int64 { return b.FirstOffset + int64(b.LastOffsetDelta) + 1 }
-
-func (b *batch) isControl() bool {
-	const controlBit = 0x20
-	return b.Attributes&controlBit != 0
-}
-
 // hasOwnRecords reports whether b has records of the transaction. Compaction can leave a batch without any.
-func (l *log) hasOwnRecords(b *batch) bool {
+func (l *log) hasOwnRecords(b *query.Batch) bool {
 	isOwn := b.ProducerID == l.identity.ID && b.ProducerEpoch == l.identity.Epoch
-	return isOwn && !b.isControl() && b.NumRecords > 0 && b.FirstOffset >= l.First && b.FirstOffset <= l.Last
+	return isOwn && !b.IsControl() && b.NumRecords > 0 && b.FirstOffset >= l.First && b.FirstOffset <= l.Last
 }
 
 // hasMarker reports whether b ends a transaction of the producer. A marker's epoch may be later than that of its records.
-func (l *log) hasMarker(b *batch) bool {
-	return b.ProducerID == l.identity.ID && b.isControl() && b.NumRecords > 0
+func (l *log) hasMarker(b *query.Batch) bool {
+	return b.ProducerID == l.identity.ID && b.IsControl() && b.NumRecords > 0
 }
 
-// decode returns all records of a batch.
-func (l *log) decode(b *batch) ([]*kgo.Record, error) {
+// decode returns all records of a batch. They do not keep its response in memory, most of which may be other producers'.
+func (l *log) decode(b *query.Batch) ([]*kgo.Record, error) {
 	opts := kgo.ProcessFetchPartitionOpts{KeepControlRecords: true, Offset: b.FirstOffset, Topic: l.Topic, Partition: l.Partition}
-	decoded, _ := kgo.ProcessFetchPartition(opts, &kmsg.FetchResponseTopicPartition{Partition: l.Partition, RecordBatches: b.raw}, decompressor, nil)
+	alone := &kmsg.FetchResponseTopicPartition{Partition: l.Partition, RecordBatches: slices.Clone(b.Raw)}
+	decoded, _ := kgo.ProcessFetchPartition(opts, alone, decompressor, nil)
 	err := decoded.Err
 	if err == nil && len(decoded.Records) != int(b.NumRecords) {
 		err = kerr.CorruptMessage

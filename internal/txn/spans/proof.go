@@ -1,12 +1,14 @@
 package spans
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/wait"
 )
@@ -15,7 +17,7 @@ const (
 	// markerPatience is how long a proof waits at the end of a partition. A coordinator reports an abort before it has
 	// written the markers.
 	markerPatience = 5 * time.Second
-	// markerPause is the time between the fetches of that wait. A fetch that waited at the broker would hold up the
+	// markerPause is the time between the queries of that wait. A fetch that waited at the broker would hold up the
 	// other requests on its connection.
 	markerPause = 50 * time.Millisecond
 )
@@ -44,7 +46,7 @@ func (l *log) proveAborted(ctx context.Context) error {
 	coversFirst := func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
 		return a.ProducerID == l.identity.ID && a.FirstOffset <= l.First
 	}
-	for first := range batchesOf(rp) {
+	for first := range query.Batches(rp.RecordBatches) {
 		switch {
 		case !l.hasOwnRecords(first):
 			return l.gone(compaction)
@@ -59,33 +61,43 @@ func (l *log) proveAborted(ctx context.Context) error {
 // findAbortMarker reads up to the producer's first marker behind the span's first record.
 func (l *log) findAbortMarker(ctx context.Context) error {
 	var giveUpAt time.Time // zero until the search has reached the end of the partition
-	for offset := l.First; giveUpAt.IsZero() || time.Now().Before(giveUpAt); {
+	for offset := l.First; ; {
 		rp, err := l.reader.BatchesFrom(ctx, l.Partition, offset)
 		if err != nil {
 			return l.explain(ctx, offset, err)
 		}
-		from := offset
-		for b := range batchesOf(rp) {
+		for b := range query.Batches(rp.RecordBatches) {
 			if l.hasMarker(b) {
 				return l.checkMarker(b)
 			}
-			offset = b.end()
+			offset = b.NextOffset()
 		}
-		if hasMore := offset > from && offset < rp.HighWatermark; hasMore {
+		if offset < rp.HighWatermark {
 			continue
 		}
-		if giveUpAt.IsZero() {
-			giveUpAt = time.Now().Add(markerPatience)
+		giveUpAt = cmp.Or(giveUpAt, time.Now().Add(markerPatience))
+		if err := l.awaitOffset(ctx, offset, giveUpAt); err != nil {
+			return err
 		}
+	}
+}
+
+// awaitOffset returns nil once the partition has a record at offset, which may be the marker.
+func (l *log) awaitOffset(ctx context.Context, offset int64, giveUpAt time.Time) error {
+	for time.Now().Before(giveUpAt) {
 		if !wait.Sleep(ctx, markerPause) {
 			return context.Cause(ctx)
+		}
+		end, err := l.reader.HighWatermark(ctx, l.Partition)
+		if err != nil || end > offset {
+			return l.explain(ctx, offset, err)
 		}
 	}
 	return l.notAborted(lacksMarker)
 }
 
 // checkMarker returns nil if b is an abort marker.
-func (l *log) checkMarker(b *batch) error {
+func (l *log) checkMarker(b *query.Batch) error {
 	records, err := l.decode(b)
 	if err != nil {
 		return err

@@ -5,37 +5,61 @@ import (
 	"sync"
 
 	"github.com/twmb/franz-go/pkg/kgo"
+
+	"github.com/ktxn/ktxn/internal/kafka/query"
 )
 
-// Read calls use with each batch of t, in the order of each partition. The calls do not overlap, and only their batch is
-// decoded, since a small response can hold very many records. Read stops at the first error, its own or that of use. It
-// returns nil only if it has found every record.
+// Read calls use with each batch of t, in the order of each partition. It stops at the first error, its own or that of
+// use, and returns nil only if it has found every record.
+//
+// Partitions are fetched concurrently. But use runs in the caller's goroutine, and only its batch is decoded, since a
+// small response can hold very many records.
 func Read(ctx context.Context, t Txn, use func([]*kgo.Record) error) error {
-	var turn sync.Mutex
-	return t.eachLog(ctx, func(ctx context.Context, l *log) error {
-		return l.eachBatch(ctx, func(b *batch) error {
-			turn.Lock()
-			defer turn.Unlock()
-			records, err := l.decode(b)
-			if err != nil {
-				return err
-			}
-			return use(records)
+	type fetched struct {
+		from  *log
+		batch *query.Batch
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	batches := make(chan fetched)
+	var fetchErr error // set before batches is closed
+	var fetching sync.WaitGroup
+	defer fetching.Wait()
+	defer cancel()
+	fetching.Go(func() {
+		defer close(batches)
+		fetchErr = t.eachLog(ctx, func(ctx context.Context, l *log) error {
+			return l.eachBatch(ctx, func(b *query.Batch) error {
+				select {
+				case batches <- fetched{l, b}:
+					return nil
+				case <-ctx.Done():
+					return context.Cause(ctx)
+				}
+			})
 		})
 	})
+	for f := range batches {
+		records, err := f.from.decode(f.batch)
+		if err != nil {
+			return err
+		}
+		if err := use(records); err != nil {
+			return err
+		}
+	}
+	return fetchErr
 }
 
 // eachBatch calls use with the transaction's batches in the span.
-func (l *log) eachBatch(ctx context.Context, use func(*batch) error) error {
+func (l *log) eachBatch(ctx context.Context, use func(*query.Batch) error) error {
 	found := int64(0)
 	for offset := l.First; offset <= l.Last; {
 		rp, err := l.reader.BatchesFrom(ctx, l.Partition, offset)
 		if err != nil {
 			return l.explain(ctx, offset, err)
 		}
-		from := offset
-		for b := range batchesOf(rp) {
-			offset = b.end()
+		for b := range query.Batches(rp.RecordBatches) {
+			offset = b.NextOffset()
 			switch {
 			case l.hasMarker(b) && b.FirstOffset < l.Last: // the proof covers only the records before it
 				return l.notAborted(endsEarly)
@@ -45,9 +69,6 @@ func (l *log) eachBatch(ctx context.Context, use func(*batch) error) error {
 					return err
 				}
 			}
-		}
-		if hasNothingLeft := offset <= from; hasNothingLeft {
-			break
 		}
 	}
 	if found != l.Records {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"encoding/base64"
 	"errors"
+	"hash/crc32"
 	"math"
 	"slices"
 
@@ -40,6 +41,9 @@ func (e *Extent) IsKnown() bool { return e.First >= 0 }
 
 // Format sorts all and returns its text, which docs/reference/formats.md specifies. The text is empty if all is.
 func Format(all []Span) string {
+	if len(all) == 0 {
+		return ""
+	}
 	slices.SortFunc(all, compare)
 	var b []byte
 	for len(all) > 0 {
@@ -60,6 +64,7 @@ func Format(all []Span) string {
 		}
 		all = all[n:]
 	}
+	b = kbin.AppendUint32(b, crc32.ChecksumIEEE(b)) // a damaged count could otherwise pass for a shorter transaction
 	return base64.RawURLEncoding.EncodeToString(b)
 }
 
@@ -72,11 +77,11 @@ var errText = errors.New("the positions of the records are damaged")
 // Parse reads a text of [Format] that has at least one span.
 func Parse(text string) ([]Span, error) {
 	b, err := base64.RawURLEncoding.DecodeString(text)
-	if err != nil || len(b) == 0 {
+	if err != nil || len(b) <= crc32.Size {
 		return nil, errText
 	}
 	var all []Span
-	for r := (kbin.Reader{Src: b}); len(r.Src) > 0; {
+	for r := (kbin.Reader{Src: b[:len(b)-crc32.Size]}); len(r.Src) > 0; {
 		s := Span{Topic: r.VarintString(), TopicID: r.Uuid()}
 		for range r.Varlong() {
 			s.Partition = r.Varint()
@@ -92,7 +97,7 @@ func Parse(text string) ([]Span, error) {
 			all = append(all, s)
 		}
 	}
-	if Format(all) != text { // it ends inside a topic's header, or has line breaks, which the decoder skips
+	if Format(all) != text { // this also compares the checksum
 		return nil, errText
 	}
 	return all, nil

@@ -39,6 +39,7 @@ func TestParseRejectsDamage(t *testing.T) {
 		"no records":                spans.Format([]spans.Span{span("a", 0, 5, 9, 0)}),
 		"more records than offsets": spans.Format([]spans.Span{span("a", 0, 5, 9, 6)}),
 		"a negative offset":         spans.Format([]spans.Span{span("a", 0, -1, 9, 3)}),
+		"another count":             spans.Format([]spans.Span{span("a", 0, 5, 8, 2)})[:31] + spans.Format([]spans.Span{a})[31:],
 		"a line break":              whole[:4] + "\n" + whole[4:],
 	} {
 		_, err := spans.Parse(text)

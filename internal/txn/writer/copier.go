@@ -8,7 +8,7 @@ import (
 )
 
 // copyBytes limits what a Copier buffers, since MaxBufferedBytes is unlimited by default.
-const copyBytes = 16 << 20
+const copyBytes = 8 << 20
 
 // Copier writes records that were read from Kafka to the same partitions again. Its calls must not overlap.
 //
