@@ -7,10 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 	"github.com/twmb/franz-go/pkg/kerr"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/producer"
@@ -21,7 +23,15 @@ import (
 type redoFlags struct {
 	id      string
 	timeout time.Duration
+	codec   string
 }
+
+var redoCodecs = map[string]kgo.CompressionCodec{
+	"none": kgo.NoCompression(), "gzip": kgo.GzipCompression(), "snappy": kgo.SnappyCompression(),
+	"lz4": kgo.Lz4Compression(), "zstd": kgo.ZstdCompression(),
+}
+
+const redoCodecNames = "none, gzip, snappy, lz4 or zstd"
 
 // redoReport is the output of the redo command.
 type redoReport struct {
@@ -47,6 +57,9 @@ with the new one, unless it has changed. Then pass the new text to
 			if flags.timeout < time.Second {
 				return exitf(exitUsage, "--transaction-timeout must be at least 1s")
 			}
+			if _, isKnown := redoCodecs[flags.codec]; !isKnown {
+				return exitf(exitUsage, "--compression must be %s", redoCodecNames)
+			}
 			aborted, err := a.readOneTxn(cmd.Context(), args)
 			if err != nil {
 				return err
@@ -56,6 +69,7 @@ with the new one, unless it has changed. Then pass the new text to
 	}
 	cmd.Flags().StringVar(&flags.id, "id", "", "the transactional `ID` of the copy, which no running program may use (default the old ID, followed by -redo- and a hash)")
 	cmd.Flags().DurationVar(&flags.timeout, "transaction-timeout", 10*time.Minute, "how long the copy may stay uncommitted")
+	cmd.Flags().StringVar(&flags.codec, "compression", "snappy", "the `codec` of the copy: "+redoCodecNames)
 	return cmd
 }
 
@@ -93,11 +107,11 @@ func (a *app) redo(ctx context.Context, aborted txnsession.PreparedTxn, flags re
 	if err != nil {
 		return err
 	}
-	id, err := c.chooseRedoID(ctx, aborted, flags.id)
-	if err != nil {
+	flags.id = cmp.Or(flags.id, defaultRedoID(aborted))
+	if err := c.checkRedoID(ctx, aborted, flags.id); err != nil {
 		return err
 	}
-	redone, err := c.prepareCopy(ctx, aborted, id, flags.timeout)
+	redone, err := c.prepareCopy(ctx, aborted, flags)
 	if err != nil {
 		return fmt.Errorf("nothing was redone: %s", txnErrorText(err))
 	}
@@ -107,7 +121,7 @@ func (a *app) redo(ctx context.Context, aborted txnsession.PreparedTxn, flags re
 		_, err = fmt.Fprintln(a.stdout, escape(redone.String()))
 	}
 	if err != nil {
-		return fmt.Errorf("cannot print the new text; abort the transaction of %q, and try again: %w", id, err)
+		return fmt.Errorf("cannot print the new text; abort the transaction of %q, and try again: %w", flags.id, err)
 	}
 	a.notef("prepared; replace the saved text with the new one, and commit it within %v", flags.timeout)
 	return nil
@@ -132,35 +146,41 @@ func defaultRedoID(aborted txnsession.PreparedTxn) string {
 	return fmt.Sprintf("%s-redo-%x", aborted.TransactionalID, hash[:6])
 }
 
-// chooseRedoID returns chosen, or the default ID if that is empty. It fails if initializing the ID would abort a
-// transaction, or if an earlier run's copy is committed.
-func (c *cluster) chooseRedoID(ctx context.Context, aborted txnsession.PreparedTxn, chosen string) (string, error) {
-	own := defaultRedoID(aborted)
-	id := cmp.Or(chosen, own)
+// checkRedoID fails if initializing id would abort a transaction, or if the default ID has an open or committed copy.
+func (c *cluster) checkRedoID(ctx context.Context, aborted txnsession.PreparedTxn, id string) error {
 	if err := checkTxnID(id); err != nil {
-		return "", exitf(exitUsage, "%w; choose another with --id", err)
+		return exitf(exitUsage, "%w; choose another with --id", err)
 	}
-	last, err := c.describeTxn(ctx, id)
-	switch {
-	case errors.Is(err, kerr.TransactionalIDNotFound):
-	case errors.Is(err, kerr.TransactionalIDAuthorizationFailed):
-		return "", fmt.Errorf("%w; grant WRITE on that transactional ID, or choose another with --id", err)
-	case err != nil:
-		return "", err
-	case last.state().IsOngoing():
-		return "", fmt.Errorf("%q has an open transaction, which may be an earlier copy; commit its text, or abort it and try again", id)
-	case last.state().IsCommit() && id == own:
-		return "", fmt.Errorf("the transaction was redone before, and %q has committed that copy; nothing was changed", id)
+	own := defaultRedoID(aborted)
+	for _, checked := range slices.Compact([]string{id, own}) {
+		last, err := c.describeTxn(ctx, checked)
+		isDenied := errors.Is(err, kerr.TransactionalIDAuthorizationFailed)
+		switch {
+		case errors.Is(err, kerr.TransactionalIDNotFound):
+		case isDenied && checked != id: // that ACL is a reason to choose an ID
+		case isDenied:
+			return fmt.Errorf("%w; grant WRITE on that transactional ID, or choose another with --id", err)
+		case err != nil:
+			return err
+		case last.state().IsOngoing():
+			return fmt.Errorf("%q has an open transaction, which may be an earlier copy; commit that if you have its text, "+
+				"or else end it with 'ktxn abort' and try again", checked)
+		case last.state().IsCommit() && checked == own:
+			return fmt.Errorf("the transaction was redone before, and %q has committed that copy; nothing was changed", own)
+		}
 	}
-	return id, nil
+	return nil
 }
 
-func (c *cluster) prepareCopy(ctx context.Context, aborted txnsession.PreparedTxn, id string, timeout time.Duration) (none txnsession.PreparedTxn, _ error) {
-	session, err := txnsession.New(c.nc, id, txnsession.TransactionTimeout(timeout))
+func (c *cluster) prepareCopy(ctx context.Context, aborted txnsession.PreparedTxn, flags redoFlags) (none txnsession.PreparedTxn, _ error) {
+	session, err := txnsession.New(c.nc, flags.id, txnsession.TransactionTimeout(flags.timeout))
 	if err != nil {
 		return none, err
 	}
 	defer session.Close(ctx) // aborts the transaction unless it is prepared
+	if _, err := producer.For(session, kgo.ProducerBatchCompression(redoCodecs[flags.codec])); err != nil {
+		return none, err
+	}
 	if err := session.Initialize(ctx); err != nil {
 		return none, err
 	}

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/txnsession"
@@ -44,20 +45,25 @@ func TestRedoMakesNoSecondCopyBesideAnOpenOrCommittedOne(t *testing.T) {
 		k.ktxn(exitOK, "", "commit", second.Prepared.String())
 		for _, text := range []string{aborted, first} {
 			require.Contains(t, k.ktxn(exitFailed, "", "redo", text).stderr, "was redone before")
+			require.Contains(t, k.ktxn(exitFailed, "", "redo", text, "--id", k.mark+"operator").stderr, "was redone before")
 		}
 		require.Equal(t, []string{"a"}, testkit.Values(k.Committed()))
 	})
 }
 
-func TestRedoUsesTheChosenIDAndTimeoutForEachTransaction(t *testing.T) {
+func TestRedoUsesTheChosenIDTimeoutAndCodec(t *testing.T) {
 	eachTxnKit(t, bothTxnVersions, func(t *testing.T, k *txnKit) {
 		id := k.mark + "operator"
-		for _, value := range []string{"a", "b"} {
-			redone := k.ktxn(exitOK, "", "redo", k.abortedText("writer", value), "--id", id, "--transaction-timeout", "3m").stdout
+		values := []string{strings.Repeat("a", 1000), strings.Repeat("b", 1000)}
+		for _, value := range values {
+			aborted := k.abortedText("writer", value)
+			redone := k.ktxn(exitOK, "", "redo", aborted, "--id", id, "--transaction-timeout", "3m", "--compression", "gzip").stdout
 			require.EqualValues(t, 180_000, k.describe(id).TimeoutMillis)
 			k.ktxn(exitOK, redone, "commit")
 		}
-		require.Equal(t, []string{"a", "b"}, testkit.Values(k.Committed()))
+		committed := k.Committed()
+		require.Equal(t, values, testkit.Values(committed))
+		require.EqualValues(t, kgo.CodecGzip, committed[0].Attrs.CompressionType())
 	})
 }
 
@@ -75,6 +81,7 @@ func TestRedoRejectsWhatItCannotCopy(t *testing.T) {
 		require.Contains(t, k.ktxn(exitUsage, txnLines(committed, bare), "redo").stderr, "exactly one")
 		k.ktxn(exitUsage, "", "redo", "ktxn2:cut off")
 		k.ktxn(exitUsage, "", "redo", committed.String(), "--transaction-timeout", "0")
+		k.ktxn(exitUsage, "", "redo", committed.String(), "--compression", "zip")
 		require.Equal(t, []string{"a"}, testkit.Values(k.Committed()))
 	})
 }

@@ -3,7 +3,6 @@ package hanging
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"time"
@@ -12,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	kafkaquery "github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 )
 
@@ -20,18 +20,14 @@ const fetchBytes = 1 << 20
 var errDeleted = errors.New("the leader no longer has it")
 
 // batch is a record batch. Only a control batch keeps its records.
-type batch struct{ kmsg.RecordBatch }
-
-func (b *batch) isControl() bool { return b.Attributes&0x20 != 0 }
-
-func (b *batch) nextOffset() int64 { return b.FirstOffset + int64(b.LastOffsetDelta) + 1 }
+type batch struct{ *kafkaquery.Batch }
 
 // outcome returns the outcome that a marker records. It is empty for other batches,
 // and for a marker that compaction has emptied.
 func (b *batch) outcome() Outcome {
 	var record kmsg.Record
 	var key kmsg.ControlRecordKey
-	if !b.isControl() || record.ReadFrom(b.Records) != nil || key.ReadFrom(record.Key) != nil {
+	if !b.IsControl() || record.ReadFrom(b.Records) != nil || key.ReadFrom(record.Key) != nil {
 		return ""
 	}
 	switch key.Type {
@@ -44,20 +40,13 @@ func (b *batch) outcome() Outcome {
 }
 
 // splitBatches parses the batches of a fetch response.
-// It stops at a truncated batch, with which a response may end, or at an older message format.
 func splitBatches(raw []byte) (batches []*batch) {
-	const lengthAt, lengthEnd, magicAt = 8, 12, 16
-	for len(raw) > magicAt && raw[magicAt] == 2 {
-		size := lengthEnd + int64(binary.BigEndian.Uint32(raw[lengthAt:]))
-		b := new(batch)
-		if size > int64(len(raw)) || b.ReadFrom(raw[:size]) != nil {
-			break
-		}
-		if !b.isControl() {
+	for b := range kafkaquery.Batches(raw) {
+		b.Raw = nil
+		if !b.IsControl() {
 			b.Records = nil
 		}
-		batches = append(batches, b)
-		raw = raw[size:]
+		batches = append(batches, &batch{b})
 	}
 	return batches
 }

@@ -216,7 +216,7 @@ func (r *reader) read(ctx context.Context, c *Cluster, offset int64, budget *int
 			if b.ProducerID == r.txn.ProducerID && !r.add(b) {
 				return nil
 			}
-			offset = max(offset, b.nextOffset())
+			offset = max(offset, b.NextOffset())
 		}
 		switch {
 		case offset >= rp.HighWatermark:
@@ -235,7 +235,7 @@ func (r *reader) add(b *batch) bool {
 		return true
 	case ahead > 1:
 		return false
-	case !b.isControl():
+	case !b.IsControl():
 		if r.first == nil || r.first.ProducerEpoch != b.ProducerEpoch {
 			r.first = b
 		}
