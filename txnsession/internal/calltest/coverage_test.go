@@ -16,6 +16,7 @@ const (
 	callConsumerErr = "Consumer.Err"
 	callPoolPrepare = "Pool.Prepare"
 	callPoolErr     = "Pool.Err"
+	callRedo        = "producer.Redo"
 )
 
 // coverage counts situations over all seeds. Without it, a change could make a check pass because nothing reaches it.

@@ -35,6 +35,18 @@
 // committed wholly or not at all, only if somebody decided so, and always if it was recovered in time. A nil error
 // that hides a loss must come with a warning. After an error of Pool.Prepare, no transaction may stay open.
 //
+// # Redos
+//
+// In TestRandomRedos, writers save the texts of their batches in a store with compare-and-swap, and keep no input. Other
+// producers write between the records of a batch. Two committers race for the oldest text. If its transaction is
+// aborted, they call producer.Redo in a pool or a plain session, and replace the text if it is unchanged. The loser aborts or
+// abandons its copy. All processes run concurrently, and may lose responses, stall, or die between two steps or in any
+// request. Transactions and their copies time out, or are aborted by a takeover. A last committer meets no fault.
+//
+// A consumer must see each saved batch exactly once, with the partition, order, key, value, headers and timestamp of its
+// records, and no unsaved batch. Some committers call Redo for a transaction that is open or committed. That must fail with
+// ErrNotAborted, and a caller who ignores the error must be unable to commit.
+//
 // # Share consumers
 //
 // In TestRandomShares, the members of a share group write a bill for each order, with a claim log or KIP-1289, and
