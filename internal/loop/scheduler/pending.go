@@ -3,8 +3,6 @@ package scheduler
 import (
 	"slices"
 	"time"
-
-	"github.com/ktxn/ktxn/internal/share/locksize"
 )
 
 // pending holds the processed calls that wait for a commit, and says when that commit is due.
@@ -115,10 +113,6 @@ func (s *Scheduler[R]) isCommitDue() bool {
 //
 // In a crowded partition, any number is enough. Four sinks that each waited with 500 records for more would all wait for
 // their commit interval.
-//
-// Concurrent calls extend a transaction only in a crowded partition, and only if they are quick. Each fetch would
-// otherwise take two commits, and its second half would hold the window during both. Elsewhere an early commit overlaps
-// the remaining calls, which slow ones need.
 func (s *Scheduler[R]) hasEnoughRecords() bool {
 	isEnough := s.pending.records >= s.cfg.CommitRecords || s.fetch.isCrowded && !s.cfg.CommitWhenIdle
 	if s.cfg.CommitRecords == 0 || !isEnough {
@@ -126,9 +120,26 @@ func (s *Scheduler[R]) hasEnoughRecords() bool {
 	}
 	hasMostRecords := s.cfg.MaxPending > 0 && s.pending.records >= s.cfg.MaxPending
 	hasMoreLocked := s.fetch.hasLocked || s.hasFresh(1) || len(s.calls.running) > 0
-	isQuickInCrowd := s.fetch.isCrowded && s.lockSize.Records() == locksize.Most
-	mayExtend := hasMoreLocked && (s.cfg.isSerial() || isQuickInCrowd)
-	return hasMostRecords || !mayExtend
+	return hasMostRecords || !hasMoreLocked || !s.mayExtendTransaction()
+}
+
+// quickCall is how long a concurrent call may run and still hold up a commit. It is less than a replicated commit takes.
+const quickCall = 20 * time.Millisecond
+
+// mayExtendTransaction reports whether a share group's commit may wait for the other records that the member has locked.
+//
+// With concurrent calls, an early commit overlaps the remaining ones, so it waits only in a crowded partition. Each fetch
+// would otherwise take two commits there, and its second half would hold the window during both. One slow call ends that
+// wait, or the finished records would hold the window for as long as it runs.
+func (s *Scheduler[R]) mayExtendTransaction() bool {
+	switch {
+	case s.cfg.isSerial():
+		return true
+	case !s.fetch.isCrowded:
+		return false
+	}
+	hasSlowCall := len(s.calls.running) > 0 && s.clock.dueOrWake(s.calls.running[0].Began.Add(quickCall))
+	return !hasSlowCall
 }
 
 // fullBytes is the size at which a transaction is committed early. Larger ones spread the round trips
