@@ -35,7 +35,28 @@ type disturbance struct {
 	isLong bool
 }
 
-var disturbances = []disturbance{{killed, false}, {frozen, true}, {cutOff, false}, {frozen, false}, {cutOff, true}}
+// span is a range of durations.
+type span struct{ least, most time.Duration }
+
+func (s span) draw(rnd *rand.Rand) time.Duration {
+	return s.least + time.Duration(rnd.Int64N(int64(s.most-s.least)))
+}
+
+// schedule is the disturbances that a target gets in turn.
+type schedule struct {
+	disturbances []disturbance
+	pause        span // before each
+	short        span // the length of one that is not long
+}
+
+var (
+	long  = span{32 * time.Second, 50 * time.Second}
+	usual = schedule{
+		disturbances: []disturbance{{killed, false}, {frozen, true}, {cutOff, false}, {frozen, false}, {cutOff, true}},
+		pause:        span{10 * time.Second, 25 * time.Second},
+		short:        span{time.Second, 8 * time.Second},
+	}
+)
 
 // target is what a fault hits.
 type target interface {
@@ -43,20 +64,17 @@ type target interface {
 	begin(fault, *rand.Rand) (role, name string, end func(context.Context) error, _ error)
 }
 
-// disturb gives a target each disturbance in turn.
-func (r *run) disturb(ctx context.Context, t target, stream uint64, until time.Time) error {
+// disturb gives a target the disturbances of a schedule.
+func (r *run) disturb(ctx context.Context, t target, s schedule, stream uint64, until time.Time) error {
 	rnd := rand.New(rand.NewPCG(r.seed, stream))
-	between := func(least, most time.Duration) time.Duration {
-		return least + time.Duration(rnd.Int64N(int64(most-least)))
-	}
-	for turn := rnd.IntN(len(disturbances)); wait.Sleep(ctx, between(10*time.Second, 25*time.Second)); turn++ {
+	for turn := rnd.IntN(len(s.disturbances)); wait.Sleep(ctx, s.pause.draw(rnd)); turn++ {
 		if time.Now().After(until) {
 			return nil
 		}
-		d := disturbances[turn%len(disturbances)]
-		lasts := between(time.Second, 8*time.Second)
+		d := s.disturbances[turn%len(s.disturbances)]
+		lasts := s.short.draw(rnd)
 		if d.isLong {
-			lasts = between(32*time.Second, 50*time.Second)
+			lasts = long.draw(rnd)
 		}
 		role, name, end, err := t.begin(d.fault, rnd)
 		if err != nil {
@@ -117,13 +135,13 @@ func (t *tally) add(role string, d disturbance) {
 // String and check are called after the faults have ended.
 func (t *tally) String() string { return fmt.Sprint(t.counts) }
 
-func (t *tally) check(hasCommitter bool) error {
+func (t *tally) check(hasCommitter bool, scheduleOf func(role string) schedule) error {
 	roles := []string{worker, node}
 	if hasCommitter {
 		roles = append(roles, committer)
 	}
 	for _, role := range roles {
-		for _, d := range disturbances {
+		for _, d := range scheduleOf(role).disturbances {
 			if t.counts[describe(role, d)] == 0 {
 				return fmt.Errorf("the run had no %s; raise -duration", describe(role, d))
 			}

@@ -7,7 +7,6 @@ import (
 	"database/sql"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"strings"
 	"time"
 
@@ -76,18 +75,18 @@ type batches struct {
 
 func newBatches(r *run) input {
 	const perSecond = 2
-	return &batches{path: filepath.Join(r.dir, r.store), count: perSecond * len(workerNames) * int(r.duration.Seconds())}
+	return &batches{path: r.storePath(), count: perSecond * len(workerNames) * int(r.duration.Seconds())}
 }
 
 func (b *batches) values() []string          { return b.sent }
 func (*batches) recordOf(string) *kgo.Record { return nil }
 
-func (b *batches) open() (*sql.DB, error) {
-	return sql.Open("sqlite", "file:"+b.path+"?mode=rw&_pragma=busy_timeout(10000)")
+func openStore(path string) (*sql.DB, error) {
+	return sql.Open("sqlite", "file:"+path+"?mode=rw&_pragma=busy_timeout(10000)")
 }
 
 func (b *batches) isReady(ctx context.Context) bool {
-	db, err := b.open()
+	db, err := openStore(b.path)
 	if err != nil {
 		return false
 	}
@@ -97,7 +96,7 @@ func (b *batches) isReady(ctx context.Context) bool {
 }
 
 func (b *batches) feed(ctx context.Context, _ time.Time) error {
-	db, err := b.open()
+	db, err := openStore(b.path)
 	if err != nil {
 		return err
 	}

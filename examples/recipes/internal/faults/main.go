@@ -6,6 +6,9 @@
 // and Kafka must drop orders at its default delivery limit. Run it in the module of the recipes:
 //
 //	go run ./internal/faults -recipe sharehandoff -duration 5m
+//
+// With -redo, the recipe writercommitter gets a transaction timeout of 5 s, and its committers are often down for longer.
+// The run then also fails unless they have redone twenty batches.
 package main
 
 import (
@@ -34,6 +37,7 @@ import (
 type recipe struct {
 	store      string // the value of -store within the run's directory, or "" if the recipe has no committer
 	shareGroup string // or "" if the recipe has none
+	redoes     bool   // its committers redo aborted transactions, so they need names
 	newInput   func(*run) input
 }
 
@@ -41,7 +45,7 @@ var recipes = map[string]recipe{
 	"shareworker":     {shareGroup: "shared-billing", newInput: newOrders},
 	"consumergroup":   {newInput: newOrders},
 	"sharehandoff":    {store: ".", shareGroup: "shared-billing", newInput: newOrders},
-	"writercommitter": {store: "batches.db", newInput: newBatches},
+	"writercommitter": {store: "batches.db", redoes: true, newInput: newBatches},
 }
 
 var workerNames = []string{"a", "b"}
@@ -50,8 +54,11 @@ var workerNames = []string{"a", "b"}
 type run struct {
 	recipe
 
+	forcesRedos bool
+
 	name     string
 	dir      string // has the program, its store and the processes' logs
+	version  string // of Kafka
 	duration time.Duration
 	seed     uint64
 	cluster  *kafkatest.Cluster
@@ -63,6 +70,8 @@ type run struct {
 func main() {
 	var r run
 	flag.StringVar(&r.name, "recipe", "", "shareworker, consumergroup, sharehandoff or writercommitter")
+	flag.BoolVar(&r.forcesRedos, "redo", false, "make saved transactions time out; only for writercommitter")
+	flag.StringVar(&r.version, "version", kafkatest.Version(), "the release of Kafka")
 	flag.DurationVar(&r.duration, "duration", 5*time.Minute, "how long the faults continue; one of each kind takes about 4m")
 	flag.Uint64Var(&r.seed, "seed", rand.Uint64(), "the seed of the faults' order and lengths")
 	flag.Parse()
@@ -81,6 +90,9 @@ func (r *run) run(ctx context.Context) (err error) {
 	if r.newInput == nil {
 		return fmt.Errorf("there is no recipe %q", r.name)
 	}
+	if r.forcesRedos && !r.redoes {
+		return fmt.Errorf("the recipe %s redoes no transactions", r.name)
+	}
 	r.dir, err = os.MkdirTemp("", "ktxn-"+r.name)
 	if err != nil {
 		return err
@@ -89,6 +101,7 @@ func (r *run) run(ctx context.Context) (err error) {
 		return fmt.Errorf("building the recipe: %w\n%s", err, out)
 	}
 	spec := kafkatest.ThreeNodes()
+	spec.Version = r.version
 	spec.Proxied = true
 	r.cluster, err = kafkatest.Start(ctx, spec)
 	if err != nil {
@@ -110,11 +123,18 @@ func (r *run) run(ctx context.Context) (err error) {
 
 func (r *run) program() string { return filepath.Join(r.dir, r.name) }
 
+func (r *run) storePath() string { return filepath.Join(r.dir, r.store) }
+
 // disturbAndCheck starts the processes, which call fail if they exit by themselves.
 func (r *run) disturbAndCheck(ctx context.Context, fail func(error)) (err error) {
 	in := r.newInput(r)
 	if err := r.startAll(ctx, in, fail); err != nil {
 		return err
+	}
+	if r.forcesRedos {
+		if err := recordRedos(ctx, r.storePath()); err != nil {
+			return err
+		}
 	}
 	var passed readback.Passed
 	if r.shareGroup != "" {
@@ -143,7 +163,10 @@ func (r *run) disturbAndCheck(ctx context.Context, fail func(error)) (err error)
 	if r.shareGroup != "" {
 		err = checkDrops(passed, in, bills)
 	}
-	return errors.Join(err, r.faults.check(len(r.committers) > 0))
+	if r.forcesRedos {
+		err = checkRedos(ctx, r.storePath())
+	}
+	return errors.Join(err, r.faults.check(len(r.committers) > 0, r.scheduleOf))
 }
 
 // disturbAll feeds the workers, and gives the nodes and each process their faults, for the run's duration.
@@ -151,9 +174,9 @@ func (r *run) disturbAll(ctx context.Context, in input) error {
 	group, ctx := errgroup.WithContext(ctx)
 	until := time.Now().Add(r.duration)
 	group.Go(func() error { return in.feed(ctx, until) })
-	group.Go(func() error { return r.disturb(ctx, &nodes{cluster: r.cluster}, 0, until) })
+	group.Go(func() error { return r.disturb(ctx, &nodes{cluster: r.cluster}, r.scheduleOf(node), 0, until) })
 	for i, p := range r.processes() {
-		group.Go(func() error { return r.disturb(ctx, p, uint64(i+1), until) })
+		group.Go(func() error { return r.disturb(ctx, p, r.scheduleOf(p.role), uint64(i+1), until) })
 	}
 	return group.Wait()
 }
@@ -162,7 +185,13 @@ func (r *run) disturbAll(ctx context.Context, in input) error {
 func (r *run) startAll(ctx context.Context, in input, fail func(error)) error {
 	start := func(role, name string, args ...string) (*process, error) {
 		if r.store != "" {
-			args = append(args, "-store", filepath.Join(r.dir, r.store))
+			args = append(args, "-store", r.storePath())
+		}
+		if role == worker || r.redoes {
+			args = append(args, "-name", name)
+		}
+		if r.forcesRedos {
+			args = append(args, "-timeout", shortTimeout.String())
 		}
 		p, err := newProcess(r, role, name, args, fail)
 		if err != nil {
@@ -183,7 +212,7 @@ func (r *run) startAll(ctx context.Context, in input, fail func(error)) error {
 		}
 	}
 	for _, name := range workerNames {
-		p, err := start(worker, name, "-name", name)
+		p, err := start(worker, name)
 		if err != nil {
 			return err
 		}
