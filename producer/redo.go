@@ -17,7 +17,7 @@ import (
 
 // Errors of [Redo], to use with errors.Is.
 var (
-	// ErrNotRedoable means that a PreparedTxn does not say where its records lie. A transaction with offsets or share
+	// ErrNotRedoable means that a PreparedTxn has no valid Spans. A transaction with offsets or share
 	// acknowledgements needs no Redo, because its input is delivered again. For any other, produce the records from
 	// their source. That applies to a text that begins with ktxn1, to a PreparedTxn that was not returned by Prepare, and to a
 	// transaction that was written without this package, or to a broker that does not report every batch's offset.
@@ -114,12 +114,15 @@ func (r *redo) IsLate(context.Context) bool { return r.isOver.Load() }
 func (*redo) IsContinuedByAcquire() bool { return false }
 
 func (r *redo) run(ctx context.Context, aborted txnsession.PreparedTxn) error {
-	all, isEmpty := door.PackageOf[*txnsession.Session]().SpansOf(aborted)
 	switch {
-	case isEmpty:
+	case aborted.Empty:
 		return nil
-	case len(all) == 0:
+	case aborted.Spans == "":
 		return ErrNotRedoable
+	}
+	all, err := spans.Parse(aborted.Spans)
+	if err != nil {
+		return fmt.Errorf("%w: %w", err, ErrNotRedoable)
 	}
 	source := spans.Txn{
 		Client:   door.Of(r.session.Client()),

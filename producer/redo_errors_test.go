@@ -241,6 +241,8 @@ func TestRedoRejectsMisuse(t *testing.T) {
 		require.ErrorContains(t, producer.Redo(k.Ctx(), nil, saved), "the session is nil")
 		require.ErrorIs(t, producer.Redo(k.Ctx(), k.session(), saved), txnsession.ErrState)
 		require.ErrorIs(t, k.redoFails(txnsession.PreparedTxn{}), producer.ErrNotRedoable)
+		saved.Spans = saved.Spans[1:]
+		require.ErrorIs(t, k.redoFails(saved), producer.ErrNotRedoable)
 	})
 }
 

@@ -57,7 +57,7 @@ const redoAdvice = "if it was saved, write its records again with producer.Redo 
 // adviseRedo adds redoAdvice to the error of a Commit that has found the transaction aborted, if Redo accepts that.
 func (s *Session) adviseRedo(err error) error {
 	s.mu.Lock()
-	hasSpans := s.txn != nil && s.txn.stored.spans != ""
+	hasSpans := s.txn != nil && s.txn.stored.Spans != ""
 	s.mu.Unlock()
 	e, ok := errors.AsType[*Error](err)
 	if !ok || !hasSpans {

@@ -17,9 +17,6 @@ import (
 // process. Store it together with whatever decides the outcome. It is
 // comparable. Its text form is stable, and JSON and database/sql store it too.
 //
-// It also notes where the transaction's records lie, for producer.Redo. No field has
-// that, so store the text. It grows by about a dozen bytes for each partition.
-//
 // The zero value means that nothing is prepared: it is what you read before
 // anything was stored.
 type PreparedTxn struct {
@@ -42,8 +39,10 @@ type PreparedTxn struct {
 	// Witness is a record of the transaction. It can prove the outcome when
 	// the coordinator no longer knows it.
 	Witness Witness
-
-	spans string // where the records lie, as package spans formats it; empty if Redo cannot copy the transaction
+	// Spans is an opaque text that says where the transaction's records lie, for
+	// producer.Redo. It has each topic's name and ID, and about a dozen bytes for
+	// each partition. It is empty if the transaction cannot be redone.
+	Spans string
 }
 
 // Witness is the position of a record that a transaction wrote. The producer's next
@@ -90,9 +89,9 @@ func (p PreparedTxn) String() string {
 	fields := append(make([]string, 0, fieldsV2),
 		prefixV1, strconv.FormatInt(p.ProducerID, 10), strconv.FormatInt(int64(p.ProducerEpoch), 10),
 		strconv.FormatInt(int64(p.TransactionVersion), 10), strconv.FormatInt(p.StartMillis, 10), flags, witness)
-	if p.spans != "" {
+	if p.Spans != "" {
 		fields[0] = prefixV2
-		fields = append(fields, p.spans)
+		fields = append(fields, p.Spans)
 	}
 	return strings.Join(append(fields, p.TransactionalID), ":")
 }
@@ -139,8 +138,8 @@ func ParsePreparedTxn(s string) (PreparedTxn, error) {
 		p.Witness = parseWitness(fields[6], &errs)
 	}
 	if fields[0] == prefixV2 {
-		p.spans = fields[7]
-		if _, err := spans.Parse(p.spans); err != nil {
+		p.Spans = fields[7]
+		if _, err := spans.Parse(p.Spans); err != nil {
 			errs = append(errs, err)
 		}
 	}
@@ -171,7 +170,7 @@ func splitText(s string) ([]string, error) {
 	}
 	fields := strings.SplitN(s, ":", count)
 	if len(fields) != count {
-		return nil, parseError("%.64q", s)
+		return nil, parseError("%.64q has too few fields: check that your store does not cut it off", s)
 	}
 	return fields, nil
 }

@@ -1,16 +1,17 @@
 package txnsession_test
 
 import (
+	"bytes"
 	"context"
 	"database/sql"
 	"database/sql/driver"
+	"encoding/gob"
 	"encoding/json"
 	"testing"
 
 	"github.com/stretchr/testify/require"
 	"pgregory.net/rapid"
 
-	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/internal/testkit/bubble"
 	"github.com/ktxn/ktxn/internal/txn/spans"
 	"github.com/ktxn/ktxn/netclient"
@@ -94,12 +95,19 @@ func TestPreparedTxnTextWithSpansIsStable(t *testing.T) {
 	require.Equal(t, "orders:0", p.TransactionalID)
 	id := [16]byte{0: 0xab, 15: 1}
 	require.Equal(t, txnsession.Witness{Topic: "out", TopicID: id, Partition: 2, Offset: 99}, p.Witness)
-	all, _ := door.PackageOf[*txnsession.Session]().SpansOf(p)
+	all, err := spans.Parse(p.Spans)
+	require.NoError(t, err)
 	require.Equal(t, []spans.Span{
 		{Topic: "a", Partition: 0, Extent: spans.Extent{First: 0, Last: 0, Records: 1}},
 		{Topic: "out", TopicID: id, Partition: 2, Extent: spans.Extent{First: 99, Last: 110, Records: 5}},
 		{Topic: "out", TopicID: id, Partition: 70, Extent: spans.Extent{First: 1 << 33, Last: 1<<33 + 1, Records: 2}},
 	}, all)
+
+	var saved bytes.Buffer // gob stores the fields instead of the text
+	require.NoError(t, gob.NewEncoder(&saved).Encode(p))
+	var loaded txnsession.PreparedTxn
+	require.NoError(t, gob.NewDecoder(&saved).Decode(&loaded))
+	require.Equal(t, p, loaded)
 }
 
 func TestParsePreparedTxnRejects(t *testing.T) {

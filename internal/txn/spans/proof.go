@@ -25,8 +25,8 @@ const (
 // The ends of the message of [ErrNotAborted].
 const (
 	isCommitted = "shows its records as committed; do not write them again"
-	lacksMarker = "has no marker for it; commit it, and retry only if that reports an abort; " +
-		"if it has, the marker is late or lost, which 'ktxn hanging' shows"
+	lacksMarker = "shows it as still open, so commit it; " +
+		"if that reports an abort, the marker is late or lost: try again, and then run 'ktxn hanging'"
 	endsEarly = "has a marker between its records, so some of them may be committed; check the output"
 )
 
