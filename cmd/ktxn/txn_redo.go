@@ -6,6 +6,7 @@ import (
 	"crypto/sha256"
 	"errors"
 	"fmt"
+	"io/fs"
 	"regexp"
 	"slices"
 	"time"
@@ -14,7 +15,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 
-	"github.com/ktxn/ktxn/internal/door"
 	"github.com/ktxn/ktxn/producer"
 	"github.com/ktxn/ktxn/txnsession"
 )
@@ -48,10 +48,10 @@ func (a *app) redoCommand() *cobra.Command {
 transaction, prepare that, and print its PreparedTxn text. Give one text, as an
 argument, in a file, or on stdin if FILE is - or missing.
 
-Nothing is committed. If a program has saved the old text, first replace it
-with the new one, unless it has changed. Then pass the new text to
-'ktxn commit'. Committing two copies would write the records twice.`,
-		Example: "  ktxn redo aborted.txt > redone.txt && ktxn commit redone.txt",
+Nothing is committed. If a program has saved the old text, stop the program and
+replace that text with the new one, or it will commit a second copy. Then pass
+the new text to 'ktxn commit'.`,
+		Example: "  ktxn redo aborted.txt > redone.txt",
 		Args:    cobra.MaximumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if flags.timeout < time.Second {
@@ -90,6 +90,9 @@ func (a *app) readOneTxn(ctx context.Context, args []string) (txn txnsession.Pre
 		path = args[0]
 	}
 	rows, err := a.readTxnRows(ctx, path)
+	if errors.Is(err, fs.ErrNotExist) {
+		return txn, fmt.Errorf("%w; redo takes a file or a PreparedTxn text, not a transactional ID", err)
+	}
 	if err != nil {
 		return txn, err
 	}
@@ -127,12 +130,6 @@ func (a *app) redo(ctx context.Context, aborted txnsession.PreparedTxn, flags re
 	return nil
 }
 
-// canRedo reports whether txn says where its records lie.
-func canRedo(txn txnsession.PreparedTxn) bool {
-	spans, _ := door.PackageOf[*txnsession.Session]().SpansOf(txn)
-	return len(spans) > 0
-}
-
 // redoSuffix matches the end of an ID that defaultRedoID has built.
 var redoSuffix = regexp.MustCompile(`-redo-[0-9a-f]{12}$`)
 
@@ -164,9 +161,9 @@ func (c *cluster) checkRedoID(ctx context.Context, aborted txnsession.PreparedTx
 			return err
 		case last.state().IsOngoing():
 			return fmt.Errorf("%q has an open transaction, which may be an earlier copy; commit that if you have its text, "+
-				"or else end it with 'ktxn abort' and try again", checked)
+				"or else pass that ID to 'ktxn abort' and try again", checked)
 		case last.state().IsCommit() && checked == own:
-			return fmt.Errorf("the transaction was redone before, and %q has committed that copy; nothing was changed", own)
+			return fmt.Errorf("the records were redone before, and %q has committed them; nothing was changed", own)
 		}
 	}
 	return nil

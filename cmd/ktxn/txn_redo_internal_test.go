@@ -39,13 +39,13 @@ func TestRedoMakesNoSecondCopyBesideAnOpenOrCommittedOne(t *testing.T) {
 		first := strings.TrimSpace(k.ktxn(exitOK, "", "redo", aborted).stdout)
 		require.Contains(t, k.ktxn(exitFailed, "", "redo", aborted).stderr, "may be an earlier copy")
 
-		k.ktxn(exitOK, "", "abort", "--yes", first)
+		k.ktxn(exitOK, "", "abort", "--yes", first[strings.LastIndex(first, ":")+1:]) // by its ID, as the error advises
 		second := decodeLines[redoReport](t, k.ktxn(exitOK, "", "redo", first, "-o", "json").stdout)[0]
 		require.Equal(t, first, second.Aborted.String())
 		k.ktxn(exitOK, "", "commit", second.Prepared.String())
 		for _, text := range []string{aborted, first} {
-			require.Contains(t, k.ktxn(exitFailed, "", "redo", text).stderr, "was redone before")
-			require.Contains(t, k.ktxn(exitFailed, "", "redo", text, "--id", k.mark+"operator").stderr, "was redone before")
+			require.Contains(t, k.ktxn(exitFailed, "", "redo", text).stderr, "were redone before")
+			require.Contains(t, k.ktxn(exitFailed, "", "redo", text, "--id", k.mark+"operator").stderr, "were redone before")
 		}
 		require.Equal(t, []string{"a"}, testkit.Values(k.Committed()))
 	})
@@ -79,7 +79,8 @@ func TestRedoRejectsWhatItCannotCopy(t *testing.T) {
 			require.Empty(t, got.stdout)
 		}
 		require.Contains(t, k.ktxn(exitUsage, txnLines(committed, bare), "redo").stderr, "exactly one")
-		k.ktxn(exitUsage, "", "redo", "ktxn2:cut off")
+		require.Contains(t, k.ktxn(exitUsage, "", "redo", committed.String()[:30]).stderr, "cut it off")
+		require.Contains(t, k.ktxn(exitUsage, "", "redo", w.id).stderr, "not a transactional ID")
 		k.ktxn(exitUsage, "", "redo", committed.String(), "--transaction-timeout", "0")
 		k.ktxn(exitUsage, "", "redo", committed.String(), "--compression", "zip")
 		require.Equal(t, []string{"a"}, testkit.Values(k.Committed()))

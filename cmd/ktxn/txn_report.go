@@ -35,8 +35,8 @@ func (r txnRow) report(wanted endResult) endReport {
 		report.Result = "would commit"
 	case r.result == resultPending:
 		report.Result = "would abort"
-	case r.result == resultAborted && wanted == resultCommitted && canRedo(r.txn):
-		report.Detail += "; 'ktxn redo' writes its records again"
+	case r.result == resultAborted && wanted == resultCommitted && r.txn.Spans != "":
+		report.Detail += "; unless it was redone before, use 'ktxn redo'"
 	case r.result == resultNotFound:
 		if _, err := os.Stat(r.txn.TransactionalID); err == nil {
 			report.Detail += "; to read a file, use --file"
