@@ -40,6 +40,7 @@ func guests() []guest {
 		outbox("inbox-on/tv2", oneNode, "-rows", "^inbox-on/"),
 		{name: "outbox/crowded", command: "outbox", args: []string{"-crowded"}, isPrinted: true},
 		{name: "outage", command: "outage", isPrinted: true},
+		{name: "redo", command: "redo", isPrinted: true},
 	}
 }
 
