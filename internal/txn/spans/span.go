@@ -13,11 +13,11 @@ import (
 
 // Span is where a transaction's records lie in one partition.
 type Span struct {
+	Extent
+
 	Topic     string
 	TopicID   [16]byte // zero if the brokers have no topic IDs
 	Partition int32
-
-	Extent
 }
 
 // Extent is the range of offsets that contains some records. The zero value has no records.
