@@ -43,7 +43,7 @@ func (r *redos) checkRedoResults(b *storedBatch) {
 	for _, text := range b.texts {
 		for _, err := range text.redos {
 			isRejected := errors.Is(err, producer.ErrNotAborted)
-			r.note("Redo rejected an open transaction", isRejected && strings.Contains(err.Error(), "has no marker"))
+			r.note("Redo rejected an open transaction", isRejected && strings.Contains(err.Error(), "still open"))
 			r.note("Redo rejected a committed transaction", isRejected && strings.Contains(err.Error(), "as committed"))
 			_, isGone := errors.AsType[*producer.RecordsGoneError](err)
 			if isGone || errors.Is(err, producer.ErrNotRedoable) {
