@@ -3,7 +3,7 @@ module github.com/ktxn/ktxn/plugin/ktxnprom
 go 1.26.0
 
 require (
-	github.com/ktxn/ktxn v0.0.0-20270108111044-82b1f745892c
+	github.com/ktxn/ktxn v0.0.0-20270108143133-9c274d5767bb
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
 	github.com/twmb/franz-go v1.22.5
