@@ -71,7 +71,8 @@ func run(ctx context.Context, brokers string, bytes, rounds int) (err error) {
 		}
 		pairs := make([]pair, rounds)
 		for i := range pairs {
-			if pairs[i], err = measurePair(ctx, j, false); err != nil {
+			pairs[i], err = measurePair(ctx, j, false)
+			if err != nil {
 				return err
 			}
 		}
@@ -93,11 +94,13 @@ func measurePair(ctx context.Context, j job, checksOutput bool) (p pair, err err
 	}
 	defer func() { err = errors.Join(err, output.Delete(ctx)) }()
 	j.Topic = output.Name
-	if p.write, err = runChild(ctx, j); err != nil {
+	p.write, err = runChild(ctx, j)
+	if err != nil {
 		return p, err
 	}
 	j.Aborted = p.write.Prepared
-	if p.redo, err = runChild(ctx, j); err != nil {
+	p.redo, err = runChild(ctx, j)
+	if err != nil {
 		return p, err
 	}
 	if err := output.AwaitMarkers(ctx); err != nil || !checksOutput {
