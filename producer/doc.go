@@ -14,8 +14,10 @@
 // Tx. To produce without transactions, use kgo directly. The
 // [transactions guide] has more examples.
 //
+// [Redo] writes the records of a saved transaction again if Kafka has aborted it.
+//
 // Records, options, partitioners, compressors and hooks are kgo's. A producer
-// sends only Produce, Metadata and ApiVersions requests.
+// sends only Produce, Metadata and ApiVersions requests; Redo also reads.
 //
 // # Records and transactions
 //

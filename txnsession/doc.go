@@ -57,7 +57,8 @@
 // [Session.Prepare] and [Pool.Prepare] flush the transaction and return a
 // [PreparedTxn], which you can store as text. Any process can then end that
 // transaction without a producer: use [ResumePrepared] for one transaction, or a
-// [Committer] for many. See the [two-phase commit guide].
+// [Committer] for many. If Kafka has aborted it meanwhile, producer.Redo writes its
+// records again. See the [two-phase commit guide].
 //
 // # Transaction versions
 //
