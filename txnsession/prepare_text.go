@@ -28,14 +28,14 @@ type PreparedTxn struct {
 	// are 0, the version also counts as unknown, so you can build a PreparedTxn from the
 	// three fields above alone.
 	TransactionVersion int16
-	// StartMillis is the coordinator's start time of the transaction in milliseconds
-	// since the Unix epoch, or 0 if it was not queried or is not known (before Kafka
-	// 3.0). It distinguishes transactions under transaction version 0 or 1.
-	StartMillis int64
 	// Empty is true if nothing was written: a commit then succeeds without
 	// a request. Prepare then sets ProducerID to -1, so that the producer ID and
 	// epoch alone also say that the transaction is empty.
 	Empty bool
+	// StartMillis is the coordinator's start time of the transaction in milliseconds
+	// since the Unix epoch, or 0 if it was not queried or is not known (before Kafka
+	// 3.0). It distinguishes transactions under transaction version 0 or 1.
+	StartMillis int64
 	// Witness is a record of the transaction. It can prove the outcome when
 	// the coordinator no longer knows it.
 	Witness Witness
