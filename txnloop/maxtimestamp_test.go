@@ -68,7 +68,7 @@ func limitedTo(versions *kversion.Versions) []setup {
 }
 
 // resolveStart writes ten records that are from 12 to 3 minutes old, and returns the offset at which a new group starts.
-func (k *kit) resolveStart(start kgo.Offset, isCompacted bool) int64 {
+func (k *kit) resolveStart(start kgo.Offset, isCompacted bool, more ...faultnet.Fault) int64 {
 	oldest := time.Now().Add(-12 * time.Minute)
 	for i := range 10 {
 		r := &kgo.Record{Topic: k.in, Value: fmt.Append(nil, i), Timestamp: oldest.Add(time.Duration(i) * time.Minute)}
@@ -78,6 +78,9 @@ func (k *kit) resolveStart(start kgo.Offset, isCompacted bool) int64 {
 	injected := []*faultnet.Injection{p.net.Inject(listsOldestAsNewest(oldest))}
 	if isCompacted {
 		injected = append(injected, p.net.Inject(faultnet.TimeLookupsFindNothing()))
+	}
+	for _, fault := range more {
+		injected = append(injected, p.net.Inject(fault))
 	}
 	p.run(k.consumerGroup(kgo.ConsumeStartOffset(start)), retriable(k.failing(func(int) bool { return true })))
 	p.awaitPartitions(1)

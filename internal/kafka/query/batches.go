@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"iter"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -41,9 +42,7 @@ func ReaderAsOfNow(ctx context.Context, tc *transport.Client, name string, id [1
 // batch, as when the offset is behind an open transaction.
 func (r Reader) CommittedBatchAt(ctx context.Context, partition int32, offset int64) (rp *kmsg.FetchResponseTopicPartition, err error) {
 	err = r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (retry bool, err error) {
-		rp, err = r.fetchByID(ctx, leader, partition, offset, func(ctx context.Context, leader int32, at transport.Position) (*kmsg.FetchResponseTopicPartition, error) {
-			return r.tc.FetchCommitted(ctx, leader, at, true)
-		})
+		rp, err = r.fetchByID(ctx, leader, partition, offset, r.committed(true))
 		return errors.Is(err, transport.ErrLeaderMoved), err
 	})
 	return rp, err
@@ -72,6 +71,13 @@ func (r Reader) BatchesFrom(ctx context.Context, partition int32, offset int64) 
 
 // fetcher sends one Fetch to a leader.
 type fetcher func(ctx context.Context, leader int32, from transport.Position) (*kmsg.FetchResponseTopicPartition, error)
+
+// committed returns a fetcher that stops at the last stable offset, or after one batch.
+func (r Reader) committed(oneBatch bool) fetcher {
+	return func(ctx context.Context, leader int32, from transport.Position) (*kmsg.FetchResponseTopicPartition, error) {
+		return r.tc.FetchCommitted(ctx, leader, from, oneBatch)
+	}
+}
 
 // fetchByID names the topic by its ID if the leader allows that.
 func (r Reader) fetchByID(ctx context.Context, leader, partition int32, offset int64, fetch fetcher) (*kmsg.FetchResponseTopicPartition, error) {
@@ -113,8 +119,20 @@ func Batches(raw []byte) iter.Seq[*Batch] {
 // NextOffset returns the offset after the batch.
 func (b *Batch) NextOffset() int64 { return b.FirstOffset + int64(b.LastOffsetDelta) + 1 }
 
+// The attributes of a record batch.
+const (
+	transactionalBit = 0x10
+	controlBit       = 0x20
+)
+
 // IsControl reports whether the batch has a control record, such as a transaction marker.
-func (b *Batch) IsControl() bool {
-	const controlBit = 0x20
-	return b.Attributes&controlBit != 0
+func (b *Batch) IsControl() bool { return b.Attributes&controlBit != 0 }
+
+// IsAborted reports whether the first batch of a read_committed response has aborted records. The response's list does
+// not say where a transaction ends, so it does not decide that for a later batch.
+func (b *Batch) IsAborted(rp *kmsg.FetchResponseTopicPartition) bool {
+	hasTransactionalRecords := b.Attributes&transactionalBit != 0 && !b.IsControl()
+	return hasTransactionalRecords && slices.ContainsFunc(rp.AbortedTransactions, func(t kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
+		return t.ProducerID == b.ProducerID && t.FirstOffset <= b.FirstOffset
+	})
 }

@@ -64,9 +64,7 @@ type chunk struct {
 
 // fetchFrom returns committed records, and with keepsMarkers also the transactions' markers.
 func (r Reader) fetchFrom(ctx context.Context, leader, partition int32, offset int64, keepsMarkers bool) (chunk, error) {
-	raw, err := r.fetchByID(ctx, leader, partition, offset, func(ctx context.Context, leader int32, from transport.Position) (*kmsg.FetchResponseTopicPartition, error) {
-		return r.tc.FetchCommitted(ctx, leader, from, false)
-	})
+	raw, err := r.fetchByID(ctx, leader, partition, offset, r.committed(false))
 	if err != nil {
 		return chunk{}, err
 	}

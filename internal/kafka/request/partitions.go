@@ -35,10 +35,14 @@ const (
 
 // The timestamps that have a special meaning in ListOffsets.
 const (
-	Latest       = -1 // the high watermark, or with ReadCommitted the last stable offset
-	Earliest     = -2 // the start offset
-	MaxTimestamp = -3 // the record with the highest timestamp
+	Latest        = -1 // the high watermark, or with ReadCommitted the last stable offset
+	Earliest      = -2 // the start offset
+	MaxTimestamp  = -3 // the record with the highest timestamp
+	EarliestLocal = -4 // the first offset that the leader reads from its own disk, and not from tiered storage
 )
+
+// EarliestLocalVersion is the first version of ListOffsets that knows [EarliestLocal]. It is older than tiered storage.
+const EarliestLocalVersion = 8
 
 // MaxTimestampVersion is the first version of ListOffsets that knows [MaxTimestamp]. In an earlier one, a broker
 // takes it for an ordinary time, and returns its oldest record without an error.

@@ -2,10 +2,10 @@ package abortstall
 
 import (
 	"context"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/request"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/share/groupconfig"
@@ -14,12 +14,6 @@ import (
 // Batch is the offsets of a record batch.
 type Batch struct{ First, Last int64 }
 
-// The attributes of a record batch.
-const (
-	transactional = 0x10
-	control       = 0x20
-)
-
 // AbortedBatchAt returns the batch at an offset, or the next one if compaction has removed that. isAborted is false if the
 // batch is committed, is a marker, or is not below the last stable offset.
 func AbortedBatchAt(ctx context.Context, tc *transport.Client, leader int32, part Partition, offset int64) (_ Batch, isAborted bool, _ error) {
@@ -27,15 +21,11 @@ func AbortedBatchAt(ctx context.Context, tc *transport.Client, leader int32, par
 	if err != nil || len(rp.RecordBatches) == 0 {
 		return Batch{}, false, err
 	}
-	var header kmsg.RecordBatch
-	if err := header.ReadFrom(rp.RecordBatches); err != nil {
+	var first query.Batch
+	if err := first.ReadFrom(rp.RecordBatches); err != nil {
 		return Batch{}, false, err
 	}
-	hasTransactionalRecords := header.Attributes&(transactional|control) == transactional
-	isInAborted := slices.ContainsFunc(rp.AbortedTransactions, func(t kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
-		return t.ProducerID == header.ProducerID && t.FirstOffset <= header.FirstOffset
-	})
-	return Batch{header.FirstOffset, header.FirstOffset + int64(header.LastOffsetDelta)}, hasTransactionalRecords && isInAborted, nil
+	return Batch{first.FirstOffset, first.NextOffset() - 1}, first.IsAborted(rp), nil
 }
 
 // StableEnds returns the last stable offsets of a leader's partitions, in one request. It leaves out those with an error.

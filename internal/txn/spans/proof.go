@@ -3,10 +3,7 @@ package spans
 import (
 	"cmp"
 	"context"
-	"slices"
 	"time"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/kafka/query"
 	"github.com/ktxn/ktxn/internal/kafka/transport"
@@ -43,14 +40,11 @@ func (l *log) proveAborted(ctx context.Context) error {
 	if err != nil {
 		return l.explain(ctx, l.First, err)
 	}
-	coversFirst := func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
-		return a.ProducerID == l.identity.ID && a.FirstOffset <= l.First
-	}
 	for first := range query.Batches(rp.RecordBatches) {
 		switch {
 		case !l.hasOwnRecords(first):
 			return l.gone(compaction)
-		case !slices.ContainsFunc(rp.AbortedTransactions, coversFirst):
+		case !first.IsAborted(rp):
 			return l.notAborted(isCommitted)
 		}
 		return nil
