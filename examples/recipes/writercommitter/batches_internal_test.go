@@ -54,10 +54,10 @@ func TestCommitterFinishesCommittedBatchesAndRedoesAbortedOnes(t *testing.T) {
 		m := newManual(t, e)
 		for _, name := range []string{"a", "restarted", "b"} {
 			insert(t, m.db, name, name)
-			require.NoError(t, m.runWriter(name))
+			require.NoError(t, m.initialized(name).writeDue(t.Context()))
 		}
 		require.Empty(t, m.batches("lines <> ''"), "a saved batch keeps no input")
-		require.NoError(t, m.runWriter("restarted")) // aborts its saved transaction
+		m.initialized("restarted") // aborts its saved transaction
 		e.RequireCommitted("bills")
 
 		m.exec(`CREATE TABLE saved AS SELECT id, txn FROM batches`)
@@ -75,6 +75,30 @@ func TestCommitterFinishesCommittedBatchesAndRedoesAbortedOnes(t *testing.T) {
 	})
 }
 
+// A redo would change the order, and can fail on a compacted topic.
+func TestRestartedWriterCommitsWhatWasSavedWithoutARedo(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		m := newManual(t, e)
+		m.savedBatch("tea")
+		require.NoError(t, m.runWriter("writer"))
+		require.Equal(t, "1", m.batches("done"))
+		e.RequireCommitted("bills", "tea")
+	})
+}
+
+func TestWriterThatIsStoppedWhileItCommitsAbortsNothing(t *testing.T) {
+	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+		m := newManual(t, e)
+		m.savedBatch("tea")
+		commits := e.Cut(kmsg.EndTxn, txntest.CutBefore)
+		require.ErrorIs(t, m.runWriter("writer"), context.DeadlineExceeded)
+		require.Positive(t, commits.Hits())
+		commits.Remove()
+		require.NoError(t, m.commit())
+		e.RequireCommitted("bills", "tea")
+	})
+}
+
 func TestWriterRestartsLoseNothingWhileNoCommitCanSucceed(t *testing.T) {
 	bubble.Run(t, func(t *testing.T, e *bubble.Env) {
 		m := newManual(t, e)
@@ -83,7 +107,7 @@ func TestWriterRestartsLoseNothingWhileNoCommitCanSucceed(t *testing.T) {
 		batches := []string{"a", "b", "c"}
 		for _, lines := range batches {
 			insert(t, m.db, "writer", lines)
-			require.NoError(t, m.runWriter("writer"))
+			require.NoError(t, runWriter(e.Within(40500*time.Millisecond), m.Client, m.db, "writer")) // outlasts its attempt to commit
 		}
 		require.Empty(t, m.batches(isDue))
 		require.Positive(t, commits.Hits())
@@ -99,8 +123,7 @@ func TestCommitterRedoesMoreTransactionsThanItHasSessions(t *testing.T) {
 		var batches []string
 		for i := range 10 {
 			batches = append(batches, strconv.Itoa(i))
-			insert(t, m.db, "writer", batches[i])
-			require.NoError(t, m.runWriter("writer"))
+			m.savedBatch(batches[i])
 		}
 		m.timeOut()
 		defer m.start(runCommitter, "committer")()

@@ -36,6 +36,7 @@ type process struct {
 // run repeats each job every second, in a goroutine of its own.
 func (p process) run(ctx context.Context, jobs ...func(context.Context) error) error {
 	defer p.pool.Close(ctx)                        // leaves prepared transactions to a committer
+	_ = p.commitPending(ctx)                       // what stays pending may be aborted, and is then redone
 	if err := p.pool.Initialize(ctx); err != nil { // aborts what a predecessor has left open
 		return err
 	}
@@ -230,21 +231,24 @@ func main() {
 		if _, err := db.ExecContext(ctx, schema); err != nil {
 			return err
 		}
-		p := process{name: *name, db: store{db}}
-		if p.nc, err = netclient.New(kgo.SeedBrokers(strings.Split(*brokers, ",")...)); err != nil {
+		nc, err := netclient.New(kgo.SeedBrokers(strings.Split(*brokers, ",")...))
+		if err != nil {
 			return err
 		}
-		defer p.nc.Close()
-		if p.pool, err = txnsession.NewPool(p.nc, *name, 4, txnsession.TransactionTimeout(*timeout)); err != nil {
+		defer nc.Close()
+		committer, err := txnsession.NewCommitter(nc)
+		if err != nil {
 			return err
 		}
-		if !*isCommitter {
-			return p.run(ctx, p.writeDue)
-		}
-		if p.committer, err = txnsession.NewCommitter(p.nc); err != nil {
+		pool, err := txnsession.NewPool(nc, *name, 4, txnsession.TransactionTimeout(*timeout))
+		if err != nil {
 			return err
 		}
-		return p.run(ctx, p.commitPending, p.redoAborted)
+		p := process{name: *name, db: store{db}, nc: nc, pool: pool, committer: committer}
+		if *isCommitter {
+			return p.run(ctx, p.commitPending, p.redoAborted)
+		}
+		return p.run(ctx, p.writeDue)
 	}()
 	if err != nil && !errors.Is(err, context.Canceled) {
 		slog.Error("the process has stopped", "err", err)
