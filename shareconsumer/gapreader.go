@@ -80,7 +80,7 @@ func (g *gapReader) next(ctx context.Context) ([]*Record, error) {
 	isFarFromNext := len(g.unread) == 1 || g.unread[1].First-first.Last > farApart
 	oneBatch := first.First == first.Last && isFarFromNext
 	from := transport.Position{Topic: g.topic, TopicID: t.ID, Partition: g.partition.Index, Offset: first.First}
-	rp, err := g.proto.tc.FetchCommitted(ctx, leader, from, oneBatch)
+	rp, err := query.FetchCommitted(ctx, g.proto.tc, leader, from, oneBatch)
 	switch {
 	case errors.Is(err, kerr.OffsetOutOfRange):
 		return nil, g.skipDeleted(ctx, leader)

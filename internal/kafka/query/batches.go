@@ -75,7 +75,7 @@ type fetcher func(ctx context.Context, leader int32, from transport.Position) (*
 // committed returns a fetcher that stops at the last stable offset, or after one batch.
 func (r Reader) committed(oneBatch bool) fetcher {
 	return func(ctx context.Context, leader int32, from transport.Position) (*kmsg.FetchResponseTopicPartition, error) {
-		return r.tc.FetchCommitted(ctx, leader, from, oneBatch)
+		return FetchCommitted(ctx, r.tc, leader, from, oneBatch)
 	}
 }
 

@@ -126,39 +126,14 @@ func (r Reader) nextChunk(ctx context.Context, partition int32, from int64) (chu
 
 var errWithheld = errors.New("the leader does not return its committed records yet")
 
-// confirmGap returns nil if compaction has left nothing between two offsets. An empty response is no proof, because a
-// leader also sends one in two other cases:
-//   - It cannot locate the last stable offset in its files. A read_uncommitted fetch then finds the records.
-//   - A read from tiered storage is slow or over its quota. Any number of fetches may then find nothing.
+// confirmGap returns nil if compaction has left nothing between two offsets. One empty response is no proof, because a
+// broker also sends that if it cannot locate the last stable offset in its files.
 func (r Reader) confirmGap(ctx context.Context, leader, partition int32, from, to int64) error {
 	found, _, err := r.tc.Fetch(ctx, leader, transport.Position{Topic: r.Name, Partition: partition, Offset: from}, 0)
 	if len(found.Records) > 0 && found.Records[0].Offset < to {
 		return errWithheld
 	}
-	if err != nil {
-		return err
-	}
-	return r.confirmLocal(ctx, leader, partition, from)
-}
-
-// confirmLocal returns nil if an offset is not in tiered storage. Offsets only move there, so that also holds for the
-// fetches before the call. Kafka does not tier a compacted topic.
-func (r Reader) confirmLocal(ctx context.Context, leader, partition int32, offset int64) error {
-	call := ListOffsetsCall(leader, r.Name, request.EarliestLocal, request.ReadUncommitted, partition)
-	call.MinVersion = request.EarliestLocalVersion
-	res := r.tc.Lookup().Do(ctx, call)
-	predatesTiering := errors.Is(res.Err, kerr.UnsupportedVersion)
-	switch {
-	case predatesTiering:
-		return nil
-	case res.Class == transport.ClassRefresh:
-		return errors.Join(transport.ErrLeaderMoved, res.Err)
-	case res.Err != nil:
-		return res.Err
-	case offset < OffsetsOf(res.Resp)[partition]:
-		return fmt.Errorf("%w: offset %d is in tiered storage", errWithheld, offset)
-	}
-	return nil
+	return err
 }
 
 // WriterAt returns the producer of the record at an offset, whether or not its transaction has ended. The

@@ -26,7 +26,7 @@ func (r Reader) FirstSince(ctx context.Context, partition int32, millis int64) (
 func (r Reader) TimeBefore(ctx context.Context, partition int32, offset int64) (millis int64, _ error) {
 	var fetched *kmsg.FetchResponseTopicPartition
 	err := r.atLeader(ctx, partition, func(ctx context.Context, leader int32) (retry bool, err error) {
-		fetched, err = r.tc.FetchCommitted(ctx, leader, transport.Position{Topic: r.Name, Partition: partition, Offset: offset - 1}, true)
+		fetched, err = FetchCommitted(ctx, r.tc, leader, transport.Position{Topic: r.Name, Partition: partition, Offset: offset - 1}, true)
 		return errors.Is(err, transport.ErrLeaderMoved), err
 	})
 	if errors.Is(err, kerr.OffsetOutOfRange) {

@@ -50,16 +50,27 @@ func (c *Client) Fetch(ctx context.Context, leader int32, from Position, maxWait
 // FetchCommitted is like Fetch, but stops at the last stable offset or after one batch. It
 // neither waits for data nor decodes it.
 func (c *Client) FetchCommitted(ctx context.Context, leader int32, from Position, oneBatch bool) (*kmsg.FetchResponseTopicPartition, error) {
-	opts := fetchOpts{maxBytes: maxFetchBytes, isolationLevel: request.ReadCommitted}
+	return c.fetch(ctx, leader, from, committedOpts(oneBatch, 0))
+}
+
+// remoteReadWait lets a read from tiered storage finish. Before Kafka 3.8, that gets only the request's wait.
+const remoteReadWait = 500 * time.Millisecond
+
+// FetchTiered is FetchCommitted for an offset that is in tiered storage.
+func (c *Client) FetchTiered(ctx context.Context, leader int32, from Position, oneBatch bool) (*kmsg.FetchResponseTopicPartition, error) {
+	return c.fetch(ctx, leader, from, committedOpts(oneBatch, remoteReadWait))
+}
+
+func committedOpts(oneBatch bool, wait time.Duration) fetchOpts {
+	opts := fetchOpts{wait: wait, maxBytes: maxFetchBytes, isolationLevel: request.ReadCommitted}
 	if oneBatch {
 		opts.maxBytes = 1 // brokers return at least one batch
 	}
-	return c.fetch(ctx, leader, from, opts)
+	return opts
 }
 
 // FetchUncommitted is like Fetch for an offset that has been written, and does not decode the response.
 func (c *Client) FetchUncommitted(ctx context.Context, leader int32, from Position) (*kmsg.FetchResponseTopicPartition, error) {
-	const remoteReadWait = 500 * time.Millisecond // before Kafka 3.8, a read from tiered storage gets only the request's wait
 	return c.fetch(ctx, leader, from, fetchOpts{wait: remoteReadWait, maxBytes: maxFetchBytes})
 }
 
