@@ -378,22 +378,24 @@ func TestSyncReturnsAsSoonAsALongTransactionHasEnded(t *testing.T) {
 	})
 }
 
-// Rule 2. If every fetch is empty, compaction has removed the log's last records.
+// Rule 2. If every fetch from the leader's own disk is empty, compaction has removed the log's last records.
 func TestLoadPassesOnlyAConfirmedGap(t *testing.T) {
 	for name, c := range map[string]struct {
 		emptyFetches int
+		tieredBelow  int64
 		want         []string
-	}{"gap": {2, nil}, "one empty response": {1, []string{"a=1"}}} {
+	}{
+		"gap":                 {2, 0, nil},
+		"one empty response":  {1, 0, []string{"a=1"}},
+		"slow tiered storage": {20, 1, []string{"a=1"}},
+	} {
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, func(k *kit) {
 				k.write(0, "a=1")
-				k.Net.Inject(faultnet.Fault{
-					Key: int16(kmsg.Fetch), Node: faultnet.Any, Action: faultnet.Rewrite, Times: c.emptyFetches,
-					Edit: func(_ kmsg.Request, resp kmsg.Response) {
-						resp.(*kmsg.FetchResponse).Topics[0].Partitions[0].RecordBatches = nil
-					},
-				})
+				empty := k.Net.Inject(faultnet.EmptyFetches(c.emptyFetches, func(*kmsg.FetchRequest) bool { return true }))
+				k.Net.Inject(faultnet.TieredBelow(c.tieredBelow))
 				k.requireContents(k.loadedView(), c.want...)
+				require.Equal(k, c.emptyFetches, empty.Hits())
 			})
 		})
 	}
