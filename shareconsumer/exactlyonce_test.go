@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
@@ -228,7 +229,12 @@ func testExactlyOnce(k *kit, mode txntest.LockMode) {
 		<-time.After(time.Duration(x.rng.IntN(200)) * time.Millisecond) // the rhythm of faults
 	}
 	x.other.Wait()
-	require.Eventually(k, func() bool { return len(k.distinct(outTopic)) == k.sent }, 90*time.Second, 200*time.Millisecond, "every input is in the output")
+	require.EventuallyWithT(k, func(c *assert.CollectT) {
+		inputs := len(k.distinct(outTopic))
+		x.ledger.mu.Lock()
+		defer x.ledger.mu.Unlock()
+		assert.Equal(c, k.sent, inputs, "inputs in the output, after %d attempts have committed %d", len(x.ledger.attempts), x.ledger.committed)
+	}, 90*time.Second, 200*time.Millisecond)
 	cancel()
 	workers.Wait()
 	x.verdict()

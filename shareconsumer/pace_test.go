@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -63,6 +64,26 @@ func TestPollReturnsWhatTheApplicationCanFinishSoon(t *testing.T) {
 				c := s.member(append(tc.opts, shareconsumer.AutoRenew())...)
 				require.Equal(t, tc.want, s.pollSizes(c, tc.limit, len(tc.want), tc.took))
 			})
+		})
+	}
+}
+
+// Locks of 15 s are the shortest that Kafka allows by default. They halve the time that a batch should take.
+func TestShortLocksShrinkOnlyBatchesWhoseTimeDependsOnTheirSize(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct {
+		took func(int) time.Duration
+		want []int
+	}{
+		"slow records":  {perRecord(100 * time.Millisecond), []int{1, 10, 5, 10}},
+		"a slow commit": {func(int) time.Duration { return 700 * time.Millisecond }, []int{1, 2, 8, 32, 128}},
+		"a bulk load":   {func(int) time.Duration { return 3 * time.Second }, []int{1, 1, 2, 8, 32, 128}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			inShop(t, func(t *testing.T, s *shop) {
+				s.order(1000)
+				require.Equal(t, tc.want, s.pollSizes(s.member(), 0, len(tc.want), tc.took))
+			}, txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"group.share.record.lock.duration.ms": "15000"})))
 		})
 	}
 }

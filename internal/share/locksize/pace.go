@@ -26,6 +26,8 @@ type Work struct {
 	IsBatch bool
 	// Concurrency, if above 1, is how many such calls run side by side.
 	Concurrency int
+	// Goal, if set, replaces [Soon] for serial work, because the member's locks are short.
+	Goal time.Duration
 }
 
 // End says how some [Work] has ended.
@@ -44,9 +46,11 @@ const (
 	Skipped
 )
 
-// fitting returns how many records take Soon at the rate of w.
+func (w Work) soon() time.Duration { return cmp.Or(w.Goal, Soon) }
+
+// fitting returns how many records can be finished soon at the rate of w.
 func (w Work) fitting() int {
-	records := float64(w.Records) * float64(Soon) / float64(max(w.Took, time.Microsecond))
+	records := float64(w.Records) * float64(w.soon()) / float64(max(w.Took, time.Microsecond))
 	return int(min(Most, math.Round(records)))
 }
 
@@ -101,7 +105,7 @@ func (p *Pace) noteFailure(w Work) {
 	switch {
 	case w.Took >= Soon && w.Concurrency > 1:
 		p.noteConcurrent(w)
-	case w.Took >= Soon:
+	case w.Took >= w.soon():
 		// A batch may have failed because it took too long, as when its transaction has timed out.
 		p.records = min(p.Records(), w.fitting())
 	case w.End == PartlyFailed:
@@ -137,7 +141,7 @@ func (p *Pace) noteSerial(w Work) {
 	case p.hasFixedCost():
 		p.trial = trial{}
 		p.records = max(p.records, 4*w.Records, p.towardRateOf(w, w.Records))
-	case w.Took < Soon:
+	case w.Took < w.soon():
 		p.records = max(2*w.Records, p.towardRateOf(w, w.Records))
 	case w.Records == 1:
 		p.records = p.trial.next()
@@ -146,8 +150,8 @@ func (p *Pace) noteSerial(w Work) {
 	}
 }
 
-// towardRateOf returns how many records take Soon at the rate of w, but allows only the growth that the finished
-// records have earned.
+// towardRateOf returns how many records can be finished soon at the rate of w, but allows only the growth that the
+// finished records have earned.
 func (p *Pace) towardRateOf(w Work, finished int) int {
 	return min(w.fitting(), p.Records()+growth*finished)
 }
