@@ -39,7 +39,10 @@ func (p *pace) noteEnded(r *lockedRecord, isFinished bool) {
 // measure passes the records that have ended to the rule.
 func (p *pace) measure(now time.Time) {
 	decidesBatchSize := p.pollLimit == 0 || p.pollLimit > 1 && p.hasExpired
-	work := locksize.Work{Records: p.finished + p.failed, Took: p.oldest.age(now), IsBatch: decidesBatchSize, Goal: p.goal()}
+	work := locksize.Work{Records: p.finished + p.failed, Took: p.oldest.age(now), IsBatch: decidesBatchSize}
+	if !p.proto.cfg.autoRenew {
+		work.Lock = p.proto.lockDuration
+	}
 	switch {
 	case p.finished == 0:
 		work.End = locksize.Failed
@@ -79,16 +82,6 @@ func (p *pace) limit() locksize.Limit {
 		return locksize.Limit{Records: p.ownersLimit.Records, Bytes: min(p.ownersLimit.Bytes, int64(p.proto.cfg.maxBytes))}
 	}
 	return locksize.Limit{Records: p.rule.Records(), Bytes: int64(p.proto.cfg.maxBytes)}
-}
-
-// goal returns how long the records of a fetch should take. It shrinks with locks that are short and not renewed.
-// Scaling the rule's result instead would round its trial of two records down to one, for good.
-func (p *pace) goal() time.Duration {
-	lock := p.proto.lockDuration
-	if hasShortLocks := lock > 0 && lock < defaultLock && !p.proto.cfg.autoRenew; hasShortLocks {
-		return lock / (defaultLock / locksize.Soon)
-	}
-	return locksize.Soon
 }
 
 // requested returns how many records the application has asked each fetch for, or 0 if the rule alone decides.

@@ -75,15 +75,34 @@ func TestShortLocksShrinkOnlyBatchesWhoseTimeDependsOnTheirSize(t *testing.T) {
 		took func(int) time.Duration
 		want []int
 	}{
-		"slow records":  {perRecord(100 * time.Millisecond), []int{1, 10, 5, 10}},
+		"slow records":  {perRecord(100 * time.Millisecond), []int{1, 9, 18, 9}},
 		"a slow commit": {func(int) time.Duration { return 700 * time.Millisecond }, []int{1, 2, 8, 32, 128}},
 		"a bulk load":   {func(int) time.Duration { return 3 * time.Second }, []int{1, 1, 2, 8, 32, 128}},
+		"a bulk load that 64 records would take past the locks": {
+			func(records int) time.Duration { return 5*time.Second + time.Duration(records)*200*time.Millisecond }, []int{1, 1, 2, 8, 25},
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			inShop(t, func(t *testing.T, s *shop) {
 				s.order(1000)
 				require.Equal(t, tc.want, s.pollSizes(s.member(), 0, len(tc.want), tc.took))
 			}, txntest.KfakeOpts(kfake.BrokerConfigs(map[string]string{"group.share.record.lock.duration.ms": "15000"})))
+		})
+	}
+}
+
+// docs/reference/share-groups.md advises AutoRenew if one record takes more than half of the lock duration.
+func TestTrialOfTwoLongJobsKeepsItsLocksOnlyWithAutoRenew(t *testing.T) {
+	t.Parallel()
+	for name, opts := range map[string][]shareconsumer.Opt{"followed": {shareconsumer.AutoRenew()}, "ignored": nil} {
+		t.Run(name, func(t *testing.T) {
+			inShop(t, func(t *testing.T, s *shop) {
+				s.order(4)
+				c := s.plain(s.process(), opts...)
+				require.Equal(t, []int{1, 1, 2}, s.pollSizes(c, 0, 3, perRecord(20*time.Second)))
+				repeated := s.acceptAll(c)
+				require.Len(t, repeated, bubble.IfFollowed(opts != nil, 0, 2))
+			})
 		})
 	}
 }

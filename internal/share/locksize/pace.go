@@ -15,6 +15,8 @@ const (
 	Sample = 16
 	// growth is how many more records each finished one allows. One quick record does not show that all are quick.
 	growth = 16
+	// soonsPerLock is how often Soon fits into Kafka's default lock duration.
+	soonsPerLock = 15
 )
 
 // Work is a call of a handler, or what an application has done between two polls.
@@ -26,8 +28,8 @@ type Work struct {
 	IsBatch bool
 	// Concurrency, if above 1, is how many such calls run side by side.
 	Concurrency int
-	// Goal, if set, replaces [Soon] for serial work, because the member's locks are short.
-	Goal time.Duration
+	// Lock is how long the member's locks last, or 0 if it renews them. Only serial work has it.
+	Lock time.Duration
 }
 
 // End says how some [Work] has ended.
@@ -46,7 +48,11 @@ const (
 	Skipped
 )
 
-func (w Work) soon() time.Duration { return cmp.Or(w.Goal, Soon) }
+// soon returns how long the records of a fetch should take, which is less than [Soon] if locks are short. Scaling the
+// number of records instead would round each step from one record to two back down.
+func (w Work) soon() time.Duration {
+	return min(Soon, cmp.Or(w.Lock/soonsPerLock, Soon))
+}
 
 // fitting returns how many records can be finished soon at the rate of w.
 func (w Work) fitting() int {
@@ -108,6 +114,7 @@ func (p *Pace) noteFailure(w Work) {
 	case w.Took >= w.soon():
 		// A batch may have failed because it took too long, as when its transaction has timed out.
 		p.records = min(p.Records(), w.fitting())
+		p.trial.note(w.Records)
 	case w.End == PartlyFailed:
 		// It may have failed at its second record, which says nothing about the rate. But without any
 		// growth, each few failing records would delay those behind them by another backoff.
@@ -132,15 +139,14 @@ func (p *Pace) noteSerial(w Work) {
 		p.other = p.last
 	}
 	p.last = w
-	if w.Records > 1 {
-		p.trial.end()
-	}
+	p.trial.note(w.Records)
 	switch {
 	case w.End == Cut || !w.IsBatch:
 		p.records = p.towardRateOf(w, w.Records)
 	case p.hasFixedCost():
 		p.trial = trial{}
 		p.records = max(p.records, 4*w.Records, p.towardRateOf(w, w.Records))
+		p.records = min(p.records, p.fittingInLock())
 	case w.Took < w.soon():
 		p.records = max(2*w.Records, p.towardRateOf(w, w.Records))
 	case w.Records == 1:
@@ -153,7 +159,22 @@ func (p *Pace) noteSerial(w Work) {
 // towardRateOf returns how many records can be finished soon at the rate of w, but allows only the growth that the
 // finished records have earned.
 func (p *Pace) towardRateOf(w Work, finished int) int {
-	return min(w.fitting(), p.Records()+growth*finished)
+	earned := int(int64(growth*finished) * int64(w.soon()) / int64(Soon))
+	return min(w.fitting(), p.Records()+max(earned, finished))
+}
+
+// fittingInLock limits a batch that has a fixed cost, and may have a cost per record too. The latter may take half of the
+// time that the former leaves of the locks.
+func (p *Pace) fittingInLock() int {
+	if p.last.Lock == 0 {
+		return Most
+	}
+	perRecord := (p.last.Took - p.other.Took) / time.Duration(p.last.Records-p.other.Records)
+	if perRecord <= 0 {
+		return Most
+	}
+	fixed := p.last.Took - perRecord*time.Duration(p.last.Records)
+	return int(min(Most, (p.last.Lock-fixed)/2/perRecord))
 }
 
 // hasFixedCost reports whether at least twice the records have taken less than half as long again.

@@ -59,6 +59,18 @@ func TestTrialLastsUntilItGetsTwoRecords(t *testing.T) {
 	require.Equal(t, []int{1, 2, 3, 3, 8}, sizes)
 }
 
+// A quick failure, as in an outage, says nothing about the trial.
+func TestTrialEndsIfItRunsOutOfTime(t *testing.T) {
+	for took, want := range map[time.Duration]int{28 * time.Second: 1, time.Millisecond: 3} {
+		var p locksize.Pace
+		job := cost{perRecord: 20 * time.Second}
+		feed(&p, job, true, 2)
+		p.Note(locksize.Work{Records: 2, Took: took, End: locksize.Failed, IsBatch: true})
+		p.Note(locksize.Work{Records: 1, Took: job.perRecord, IsBatch: true})
+		require.Equal(t, want, p.Records(), "after a failure that took %v", took)
+	}
+}
+
 func TestPaceShrinksAfterOneSlowBatch(t *testing.T) {
 	for name, tc := range map[string]struct {
 		work locksize.Work

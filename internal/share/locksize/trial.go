@@ -28,4 +28,9 @@ func (t *trial) next() int {
 	return 2
 }
 
-func (t *trial) end() { t.isOpen = false }
+// note ends a trial once a batch has had several records, also if that batch has run out of time.
+func (t *trial) note(records int) {
+	if records > 1 {
+		t.isOpen = false
+	}
+}
