@@ -111,17 +111,27 @@ func deployWithRetention(t *testing.T, c *kafkatest.Cluster) (_ *deployment, isD
 }
 
 // requireExpired checks that a new process runs, and that no key has a value.
+//
+// The input follows the restore. A restore fails if a record has waited for longer than the values last, since retention
+// may then have deleted one that it needs. Here that would be a race against one second.
 func (d *deployment) requireExpired() {
 	d.Helper()
 	totals, seen := d.table(), kafkatest.Topic(d, d.Kafka, 1)
-	d.feed(everyKey...)
-	require.NoError(d, d.finish(d.startLoop(d.input(), txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
+	w := d.startLoop(d.input(), txnloop.Each(func(ctx context.Context, tx *txnloop.Tx, r *kgo.Record) error {
 		_, hasValue, err := totals.Get(tx, r)
 		if !hasValue {
 			tx.Produce(ctx, &kgo.Record{Topic: seen, Value: r.Key}, nil)
 		}
 		return err
-	}), totals.Opt())))
+	}), totals.Opt())
+	isFed := false
+	require.NoError(d, d.runUntil(w, "the loop has restored, and finished the input", func() bool {
+		if !isFed && d.hasFinished(w) {
+			d.feed(everyKey...)
+			isFed = true
+		}
+		return isFed && d.hasFinished(w)
+	}))
 	require.ElementsMatch(d, everyKey, testkit.Values(d.committedIn(seen)), "the keys without a value")
 }
 
