@@ -272,12 +272,11 @@ func TestRedoRetriesAnEmptyResponse(t *testing.T) {
 	inBubble(t, func(t *testing.T, k *kit) {
 		saved := k.aborted(k.rec(0, "a"))
 		k.AwaitMarkers()
-		empty := func(_ kmsg.Request, resp kmsg.Response) {
-			resp.(*kmsg.FetchResponse).Topics[0].Partitions[0].RecordBatches = nil
-		}
+		empty := faultnet.EmptyFetches(3, func(*kmsg.FetchRequest) bool { return true })
 		s := k.session()
 		for skip := range 2 { // the proof, and then the copy
-			fault := k.Net.Inject(faultnet.Fault{Key: int16(kmsg.Fetch), Node: faultnet.Any, Skip: skip, Times: 3, Action: faultnet.Rewrite, Edit: empty})
+			empty.Skip = skip
+			fault := k.Net.Inject(empty)
 			k.redo(s, saved)
 			require.NoError(t, s.Abort(k.Ctx()))
 			require.Equal(t, 3, fault.Hits())

@@ -37,19 +37,20 @@ func listsOldestAsNewest(oldest time.Time) faultnet.Fault {
 
 // Offsets 0 to 9 are from 12 to 3 minutes old. Kafka 2.8 has ListOffsets v6, and Kafka 3.0 has v7.
 func TestLookbackCountsFromNowBeforeListOffsetsV7(t *testing.T) {
+	compacted := []faultnet.Fault{faultnet.TimeLookupsFindNothing()}
 	for name, c := range map[string]struct {
-		versions    *kversion.Versions
-		isCompacted bool
-		want        int64
+		versions *kversion.Versions
+		faults   []faultnet.Fault
+		want     int64
 	}{
-		"v6":            {kversion.V2_8_0(), false, 7},
-		"v6, compacted": {kversion.V2_8_0(), true, 7},
-		"v7":            {kversion.V3_0_0(), false, 4},
-		"v7, compacted": {kversion.V3_0_0(), true, 4},
+		"v6":            {kversion.V2_8_0(), nil, 7},
+		"v6, compacted": {kversion.V2_8_0(), compacted, 7},
+		"v7":            {kversion.V3_0_0(), nil, 4},
+		"v7, compacted": {kversion.V3_0_0(), compacted, 4},
 	} {
 		t.Run(name, func(t *testing.T) {
 			on(t, limitedTo(c.versions), 1, func(k *kit) {
-				require.Equal(k, c.want, k.resolveStart(kgo.LookbackOffset(330*time.Second), c.isCompacted))
+				require.Equal(k, c.want, k.resolveStart(kgo.LookbackOffset(330*time.Second), c.faults...))
 			})
 		})
 	}
@@ -59,7 +60,7 @@ func TestLookbackCountsFromNowBeforeListOffsetsV7(t *testing.T) {
 func TestStartTimeInACompactedTopicSkipsNoRecordBeforeListOffsetsV7(t *testing.T) {
 	on(t, limitedTo(kversion.V2_8_0()), 1, func(k *kit) {
 		start := time.Now().Add(-330 * time.Second)
-		require.EqualValues(k, 7, k.resolveStart(kgo.NewOffset().AfterMilli(start.UnixMilli()), true))
+		require.EqualValues(k, 7, k.resolveStart(kgo.NewOffset().AfterMilli(start.UnixMilli()), faultnet.TimeLookupsFindNothing()))
 	})
 }
 
@@ -68,7 +69,7 @@ func limitedTo(versions *kversion.Versions) []setup {
 }
 
 // resolveStart writes ten records that are from 12 to 3 minutes old, and returns the offset at which a new group starts.
-func (k *kit) resolveStart(start kgo.Offset, isCompacted bool, more ...faultnet.Fault) int64 {
+func (k *kit) resolveStart(start kgo.Offset, faults ...faultnet.Fault) int64 {
 	oldest := time.Now().Add(-12 * time.Minute)
 	for i := range 10 {
 		r := &kgo.Record{Topic: k.in, Value: fmt.Append(nil, i), Timestamp: oldest.Add(time.Duration(i) * time.Minute)}
@@ -76,10 +77,7 @@ func (k *kit) resolveStart(start kgo.Offset, isCompacted bool, more ...faultnet.
 	}
 	p := k.process()
 	injected := []*faultnet.Injection{p.net.Inject(listsOldestAsNewest(oldest))}
-	if isCompacted {
-		injected = append(injected, p.net.Inject(faultnet.TimeLookupsFindNothing()))
-	}
-	for _, fault := range more {
+	for _, fault := range faults {
 		injected = append(injected, p.net.Inject(fault))
 	}
 	p.run(k.consumerGroup(kgo.ConsumeStartOffset(start)), retriable(k.failing(func(int) bool { return true })))

@@ -33,7 +33,7 @@ func TestSearchForAStartTimeSkipsEmptyFetchesOnlyOnTheLeadersOwnDisk(t *testing.
 		t.Run(name, func(t *testing.T) {
 			on(t, limitedTo(c.versions), 1, func(k *kit) {
 				start := kgo.NewOffset().AfterMilli(time.Now().Add(-330 * time.Second).UnixMilli())
-				require.Equal(k, c.want, k.resolveStart(start, true, c.faults...))
+				require.Equal(k, c.want, k.resolveStart(start, append(c.faults, faultnet.TimeLookupsFindNothing())...))
 			})
 		})
 	}
