@@ -17,10 +17,10 @@ func (c *Cluster) Unwedge(ctx context.Context) error {
 	if !c.spec.Has(coordinatorReloads) {
 		return nil
 	}
-	next := func(id int) int { return id%len(c.nodes) + 1 }
-	for _, n := range c.nodes {
+	next := func(id int) int { return id%len(c.seeds) + 1 }
+	for id := 1; id <= len(c.seeds); id++ {
 		// A node that has just woken still believes that it is in sync, so ask another.
-		if err := c.awaitSync(ctx, n.id, next(n.id)); err != nil {
+		if err := c.awaitSync(ctx, id, next(id)); err != nil {
 			return err
 		}
 	}
