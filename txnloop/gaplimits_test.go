@@ -134,14 +134,24 @@ func (k *kit) fillGapList(n int) {
 	k.keys = 2
 	k.produce(3 * n)
 	p := k.process().runPastGaps(oneOf(0))
-	p.awaitRecords(n)
+	p.awaitManyRecords(n)
 	p.awaitFailure("close gaps")
 	require.NoError(k, p.stop())
 	require.Empty(k, p.failed("commit"))
 	require.InEpsilon(k, n, p.Stats().Records, 0.1)
 
-	k.process().runPastGaps(oneOf())
+	k.process().runPastGaps(oneOf()).awaitManyRecords(k.sent - int(p.Stats().Records))
 	k.closedGaps()
+}
+
+// awaitManyRecords has a deadline for each 3,000 records. One for all of them would test the speed of the machine.
+func (p *process) awaitManyRecords(n int) {
+	p.k.Helper()
+	const step = 3000
+	for next := step; next < n; next += step {
+		p.awaitRecords(next)
+	}
+	p.awaitRecords(n)
 }
 
 func TestDefaultMetadataSettingHolds1500Gaps(t *testing.T) {
