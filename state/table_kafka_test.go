@@ -34,7 +34,9 @@ func TestTotalsAreExactOnKafkaOnceMovedOffsetsAreResetAsAdvised(t *testing.T) {
 			require.NoError(d, err)
 			deleted.EachError(func(_ string, _ int32, err error) { require.NoError(d, err) })
 		},
-		"without the table": func(d *deployment) { require.NoError(d, d.finish(d.startLoop(d.input(), ignore))) },
+		"without the table": func(d *deployment) {
+			require.NoError(d, d.runUntil(d.startLoop(d.input(), ignore), "the input is committed", d.hasNoLag))
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			d := deployOnSharedKafka(t)

@@ -121,17 +121,23 @@ func (d *deployment) hasFinished(w *worker) bool {
 	d.Helper()
 	partitions := w.Status().Partitions
 	for _, p := range partitions {
-		if p.Table != nil && p.Table.Restoring {
+		hasRestoreBegun := p.Table != nil // a partition is listed a moment earlier
+		if !hasRestoreBegun || p.Table.Restoring {
 			return false
 		}
 	}
+	return len(partitions) == d.partitions && d.hasNoLag()
+}
+
+func (d *deployment) hasNoLag() bool {
+	d.Helper()
 	committed := d.groupOffsets()
 	for index, end := range d.listed(d.admin().ListEndOffsets, d.Topic) {
 		if at, _ := committed.Lookup(d.Topic, index); at.At != end.Offset {
 			return false
 		}
 	}
-	return len(partitions) == d.partitions
+	return true
 }
 
 func (d *deployment) groupOffsets() kadm.OffsetResponses {
