@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 )
 
 // none stands for the value of a key that has none. Sequence numbers start at 1.
@@ -29,13 +30,13 @@ func (w write) value() int64 {
 // history has the committed writes of a topic, and is the model of its views. It is safe for concurrent use.
 type history struct {
 	mu      sync.Mutex
-	issued  int64              // the last sequence number
-	pending map[int64]struct{} // numbers whose outcome is not known yet
-	writes  map[string][]write // of each key, in order
+	issued  int64               // the last sequence number
+	pending map[int64]time.Time // when each number was issued whose outcome is not known yet
+	writes  map[string][]write  // of each key, in order
 }
 
 func newHistory() *history {
-	return &history{pending: make(map[int64]struct{}), writes: make(map[string][]write)}
+	return &history{pending: make(map[int64]time.Time), writes: make(map[string][]write)}
 }
 
 // issue returns the next sequence number. Call it before anything with that number is sent.
@@ -43,7 +44,7 @@ func (h *history) issue() int64 {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.issued++
-	h.pending[h.issued] = struct{}{}
+	h.pending[h.issued] = time.Now()
 	return h.issued
 }
 
@@ -65,6 +66,16 @@ func (h *history) settle(seq int64) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	delete(h.pending, seq)
+}
+
+// longestWait returns how long ago the oldest number without an outcome was issued.
+func (h *history) longestWait() (longest time.Duration) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for _, issuedAt := range h.pending {
+		longest = max(longest, time.Since(issuedAt))
+	}
+	return longest
 }
 
 // awaitSettled waits until all numbers up to last are settled.

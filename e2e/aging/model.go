@@ -27,9 +27,14 @@ type call struct {
 	Input   input  `json:"input"`
 	Process int    `json:"process"` // counts the starts of the loop
 	Found   int64  `json:"found"`
-	// The table has read its clock between these times, both for Get and for Set.
+	// AcceptsLoss is true if the process has state.AcceptOffsets.
+	AcceptsLoss bool `json:"accepts_loss"`
+	// The table has read its clock for Set between these times.
 	Began time.Time `json:"began"`
 	Ended time.Time `json:"ended"`
+	// The input was written between these times. Sent is its timestamp, and the checker adds Stored.
+	Sent   time.Time `json:"sent"`
+	Stored time.Time `json:"-"`
 }
 
 // readKind says why a call has found what it should.
@@ -40,18 +45,20 @@ const (
 	readLive                     // a value of the same process
 	readRestored                 // a value of an earlier process
 	readExpired
-	readAtExpiry // either result is right
+	readAtExpiry  // either result is right
+	readAfterLoss // the same, because retention may have deleted the value
 )
 
 // model is the model of a table. It takes the committed calls, those of each key in their order.
 type model struct {
-	expiry  time.Duration    // 0 for none
-	lastSeq map[string]int64 // of each key's inputs
-	lastSet map[string]call  // of each key that was not deleted since
+	expiry    time.Duration    // 0 for none
+	retention time.Duration    // of the changelog
+	lastSeq   map[string]int64 // of each key's inputs
+	lastSet   map[string]call  // of each key that was not deleted since
 }
 
-func newModel(expiry time.Duration) *model {
-	return &model{expiry: expiry, lastSeq: make(map[string]int64), lastSet: make(map[string]call)}
+func newModel(expiry, retention time.Duration) *model {
+	return &model{expiry: expiry, retention: retention, lastSeq: make(map[string]int64), lastSet: make(map[string]call)}
 }
 
 // apply checks what a call has found, and then makes its change.
@@ -75,22 +82,27 @@ func (m *model) apply(c call) (readKind, error) {
 
 // expect returns what a call may find.
 //
-// The age that the table has computed for a value is known only within the durations of the two calls, which are
-// usually microseconds. It can also be a millisecond more, since the table rounds the time of a Set down, as a record's
-// timestamp does. If the expiry lies within those bounds, both results are allowed.
+// What counts is the value's age when the input was written, however late the call is. That age is known only within
+// the durations of the Set and of the input's write, which are usually milliseconds. It can also be a millisecond more,
+// since the table rounds the time of a Set down, as a record's timestamp does. If the expiry lies within those bounds,
+// both results are allowed.
 func (m *model) expect(c call) (_ readKind, allowed []int64) {
 	set, wasSet := m.lastSet[c.Key]
 	if !wasSet {
 		return readAbsent, []int64{none}
 	}
-	leastAge := c.Began.Sub(set.Ended)
-	greatestAge := c.Ended.Sub(set.Began) + time.Millisecond
+	leastAge := c.Sent.Sub(set.Ended)
+	greatestAge := c.Stored.Sub(set.Began) + time.Millisecond
+	isRestored := set.Process != c.Process
+	isBeyondRetention := c.Ended.Sub(set.Began) > m.retention
 	switch {
 	case m.expiry > 0 && leastAge > m.expiry:
 		return readExpired, []int64{none}
 	case m.expiry > 0 && greatestAge > m.expiry:
 		return readAtExpiry, []int64{set.Input.Seq, none}
-	case set.Process != c.Process:
+	case c.AcceptsLoss && isRestored && isBeyondRetention:
+		return readAfterLoss, []int64{set.Input.Seq, none}
+	case isRestored:
 		return readRestored, []int64{set.Input.Seq}
 	}
 	return readLive, []int64{set.Input.Seq}

@@ -7,16 +7,19 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// callAt returns a call that takes a millisecond.
+// callAt returns a call that takes a millisecond, and whose input has not waited.
 func callAt(millis, seq int64, op operation, found int64) call {
 	began := time.UnixMilli(millis)
-	return call{Key: "a", Input: input{Seq: seq, Op: op}, Found: found, Began: began, Ended: began.Add(time.Millisecond)}
+	ended := began.Add(time.Millisecond)
+	return call{Key: "a", Input: input{Seq: seq, Op: op}, Found: found, Began: began, Ended: ended, Sent: began, Stored: ended}
 }
 
-func TestModelAllowsBothResultsOnlyAtTheExpiry(t *testing.T) {
+func TestModelAllowsBothResultsOnlyAtTheExpiryOrAfterALoss(t *testing.T) {
 	for name, test := range map[string]struct {
 		expiry                  time.Duration
 		readAt                  int64
+		wait                    time.Duration // between the input's write and its call
+		acceptsLoss             bool
 		allowsValue, allowsNone bool
 	}{
 		"no expiry":           {readAt: 1e9, allowsValue: true},
@@ -24,13 +27,21 @@ func TestModelAllowsBothResultsOnlyAtTheExpiry(t *testing.T) {
 		"start of the window": {expiry: time.Second, readAt: 999, allowsValue: true, allowsNone: true},
 		"end of the window":   {expiry: time.Second, readAt: 1001, allowsValue: true, allowsNone: true},
 		"after the window":    {expiry: time.Second, readAt: 1002, allowsNone: true},
+
+		"written before, called late":        {expiry: time.Second, readAt: 998, wait: time.Minute, allowsValue: true},
+		"written after, called late":         {expiry: time.Second, readAt: 1002, wait: time.Minute, allowsNone: true},
+		"accepted loss beyond the retention": {expiry: time.Second, readAt: 998, wait: time.Minute, acceptsLoss: true, allowsValue: true, allowsNone: true},
+		"accepted loss within the retention": {expiry: time.Second, readAt: 998, wait: time.Second, acceptsLoss: true, allowsValue: true},
 	} {
 		t.Run(name, func(t *testing.T) {
 			allows := func(found int64) bool {
-				m := newModel(test.expiry)
+				m := newModel(test.expiry, 2*test.expiry)
 				_, err := m.apply(callAt(0, 5, opSet, none))
 				require.NoError(t, err)
-				_, err = m.apply(callAt(test.readAt, 6, opGet, found))
+				read := callAt(test.readAt, 6, opGet, found)
+				read.Began, read.Ended = read.Began.Add(test.wait), read.Ended.Add(test.wait)
+				read.Process, read.AcceptsLoss = 2, test.acceptsLoss
+				_, err = m.apply(read)
 				return err == nil
 			}
 			require.Equal(t, test.allowsValue, allows(5), "the value")
@@ -41,7 +52,7 @@ func TestModelAllowsBothResultsOnlyAtTheExpiry(t *testing.T) {
 }
 
 func TestModelRejectsADeletedValue(t *testing.T) {
-	m := newModel(0)
+	m := newModel(0, 0)
 	_, err := m.apply(callAt(0, 1, opSet, none))
 	require.NoError(t, err)
 	_, err = m.apply(callAt(1, 2, opDelete, 1))
@@ -51,7 +62,7 @@ func TestModelRejectsADeletedValue(t *testing.T) {
 }
 
 func TestModelRejectsARepeatedInput(t *testing.T) {
-	m := newModel(0)
+	m := newModel(0, 0)
 	_, err := m.apply(callAt(0, 1, opGet, none))
 	require.NoError(t, err)
 	_, err = m.apply(callAt(1, 1, opGet, none))

@@ -9,11 +9,11 @@ import (
 
 // restartUntilOver runs one process of the table's loop after another.
 func (t *table) restartUntilOver(ctx context.Context) error {
-	for !t.r.isOver() {
-		if err := t.runProcess(ctx, t.stayUp); err != nil {
+	for turn := 1; !t.r.isOver(); turn++ {
+		if err := t.operate(ctx, t.stayUp); err != nil {
 			return err
 		}
-		downtime := t.nextDowntime()
+		downtime := t.downtimeAfter(turn)
 		if err := wait.SleepUnlessClosed(ctx, downtime, nil); err != nil {
 			return err
 		}
@@ -53,15 +53,15 @@ func (t *table) stayUp(ctx context.Context) error {
 	return nil
 }
 
-// nextDowntime is less than a second, unless the changelog has a short retention. Then one downtime in four outlasts
+// downtimeAfter is less than a second, unless the changelog has a short retention. Then one downtime in four outlasts
 // the retention, so that the broker deletes the whole log. Another is about as long as the expiry, so that the broker
 // deletes only some of the records that the last checkpoint counts.
-func (t *table) nextDowntime() time.Duration {
+func (t *table) downtimeAfter(turn int) time.Duration {
 	retention := t.cleanup.retention
-	switch turn := t.processes % 4; {
-	case retention > 0 && turn == 0:
+	switch {
+	case retention > 0 && turn%4 == 0:
 		return between(t.restarts, retention+time.Second, retention+5*time.Second)
-	case retention > 0 && turn == 2:
+	case retention > 0 && turn%4 == 2:
 		return between(t.restarts, t.expiry/2, retention)
 	}
 	return between(t.restarts, 0, time.Second)

@@ -5,13 +5,13 @@ import (
 	"encoding/json"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/ktxn/ktxn/netclient"
-	"github.com/ktxn/ktxn/state"
 )
 
 // table is the workload of one table: it writes the inputs, restarts the loop, and checks the outputs.
@@ -19,20 +19,18 @@ type table struct {
 	tableSpec
 
 	r         *run
-	values    *state.Table[int64]
 	history   *history
 	inputs    *rand.Rand
 	restarts  *rand.Rand
 	processes int // how many have started
+
+	mu       sync.Mutex
+	storedAt map[int64]time.Time // when Kafka had acknowledged each input
 }
 
 func (r *run) newTable(spec tableSpec) *table {
 	t := &table{tableSpec: spec, r: r, history: newHistory(), inputs: r.newRand(), restarts: r.newRand()}
-	var opts []state.Opt
-	if spec.expiry > 0 {
-		opts = append(opts, state.ExpireAfter(spec.expiry))
-	}
-	t.values = state.NewTable(t.changelog(), state.JSON[int64](), opts...)
+	t.storedAt = make(map[int64]time.Time)
 	r.report.Tables[spec.name] = new(TableReport)
 	return t
 }
@@ -57,7 +55,7 @@ func (t *table) setUp(ctx context.Context) error {
 		return err
 	}
 	defer nc.Close()
-	if err := t.values.CreateChangelog(ctx, nc, t.input()); err != nil {
+	if err := t.values(false).CreateChangelog(ctx, nc, t.input()); err != nil {
 		return err
 	}
 	return t.r.configure(ctx, t.changelog(), t.cleanup)
@@ -91,7 +89,31 @@ func (t *table) writeRandomInputs(ctx context.Context) error {
 		op := operations[t.inputs.IntN(len(operations))]
 		records = append(records, t.newInput(key, op))
 	}
-	return t.r.client.ProduceSync(ctx, records...).FirstErr()
+	return t.writeInputs(ctx, records)
+}
+
+// writeInputs writes the inputs that have the last sequence numbers.
+func (t *table) writeInputs(ctx context.Context, records []*kgo.Record) error {
+	if err := t.r.client.ProduceSync(ctx, records...).FirstErr(); err != nil {
+		return err
+	}
+	last := t.history.lastIssued()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i := range int64(len(records)) {
+		t.storedAt[last-i] = time.Now()
+	}
+	return nil
+}
+
+// storedBy returns a time by which the input of a call was in its topic.
+func (t *table) storedBy(c call) time.Time {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if at, isAcknowledged := t.storedAt[c.Input.Seq]; isAcknowledged && at.Before(c.Ended) {
+		return at
+	}
+	return c.Ended
 }
 
 // readAllKeys has a last process read each key, and waits until every input has its output.
@@ -100,10 +122,10 @@ func (t *table) readAllKeys(ctx context.Context) error {
 	for key := range t.keys {
 		records = append(records, t.newInput(key, opGet))
 	}
-	if err := t.r.client.ProduceSync(ctx, records...).FirstErr(); err != nil {
+	if err := t.writeInputs(ctx, records); err != nil {
 		return err
 	}
-	return t.runProcess(ctx, func(ctx context.Context) error {
+	return t.operate(ctx, func(ctx context.Context) error {
 		return t.history.awaitSettled(ctx, t.history.lastIssued())
 	})
 }
@@ -127,7 +149,7 @@ func (t *table) checkOutputs(ctx context.Context) error {
 		return err
 	}
 	defer consumer.Close()
-	m := newModel(t.expiry)
+	m := newModel(t.expiry, t.cleanup.retention)
 	for {
 		fetches := consumer.PollFetches(ctx)
 		if ctx.Err() != nil {
@@ -147,6 +169,7 @@ func (t *table) checkOutputs(ctx context.Context) error {
 }
 
 func (t *table) checkCall(m *model, c call) {
+	c.Stored = t.storedBy(c)
 	if kind, err := m.apply(c); err != nil {
 		t.r.violatef("table %s: %v", t.name, err)
 	} else {
