@@ -50,7 +50,7 @@ func TestMemberSkipsTheAbortedBatchThatTheStartOffsetCuts(t *testing.T) {
 				c := k.consumer(shareconsumer.MaxRecords(400), shareconsumer.MaxRecordsStrict())
 				recs := k.poll(c, 1)
 				require.Equal(k, "behind", string(recs[0].Value))
-				require.EqualValues(k, 1, recs[0].DeliveryCount())
+				require.EqualValues(k, 1, recs[0].DeliveryCount(), "the aborted batch fills each failed fetch")
 				require.Positive(k, failed.Load())
 				recs[0].Ack(kgo.AckAccept)
 				k.beginsAt(c, 1500)

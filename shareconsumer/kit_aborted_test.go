@@ -1,6 +1,7 @@
 package shareconsumer_test
 
 import (
+	"slices"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -8,18 +9,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// batchInTransaction is like transaction, but writes n records in as few batches as it can.
+// batchInTransaction is like transaction, but writes n records as one batch.
 func (k *kit) batchInTransaction(end kgo.TransactionEndTry, n int) {
 	k.Helper()
-	cl := k.Kgo(kgo.TransactionalID("batch-"+k.group), kgo.DefaultProduceTopic(k.Topic), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ManualFlushing())
+	cl, flush := k.oneBatch(slices.Repeat([]string{"in a transaction"}, n), kgo.TransactionalID("batch-"+k.group))
 	defer cl.Close()
-	ctx := k.Ctx()
 	require.NoError(k, cl.BeginTransaction())
-	for range n {
-		cl.Produce(ctx, kgo.StringRecord("in a transaction"), nil)
-	}
-	require.NoError(k, cl.Flush(ctx))
-	require.NoError(k, cl.EndTransaction(ctx, end))
+	flush()
+	require.NoError(k, cl.EndTransaction(k.Ctx(), end))
 	k.AwaitMarkers()
 }
 

@@ -79,28 +79,40 @@ func (k *kit) produce(n int) {
 	require.NoError(k, k.raw.ProduceSync(k.Ctx(), rs...).FirstErr())
 }
 
-// write writes one batch to partition 0 of the topic, and is no part of the row of
-// numbers. It uses a new client: one that has written before may still be sending, and
-// would then split the batch.
+// write writes one batch to partition 0 of the topic, and is no part of the row of numbers.
 func (k *kit) write(values ...string) {
 	k.Helper()
-	ctx := k.Ctx()
-	batched, errs := make(inBatch, len(values)), make(chan error, len(values))
-	cl := k.Kgo(kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ManualFlushing(), kgo.WithHooks(batched))
+	cl, flush := k.oneBatch(values)
 	defer cl.Close()
-	for _, v := range values {
-		cl.Produce(ctx, &kgo.Record{Topic: k.Topic, Value: []byte(v)}, func(_ *kgo.Record, err error) { errs <- err })
-	}
-	for range values {
-		select {
-		case <-batched:
-		case err := <-errs:
-			require.FailNow(k, "a record was not batched", "%v", err)
+	flush()
+}
+
+// oneBatch returns a client, and a function that has it write values to partition 0 as one batch. The client
+// is new: one that has written before may still be sending, and would then split the batch.
+//
+// flush waits until all records are in the batch. kgo adds them one by one when the topic's metadata
+// arrives, so an earlier Flush could send the first few as a batch of their own.
+func (k *kit) oneBatch(values []string, opts ...kgo.Opt) (cl *kgo.Client, flush func()) {
+	k.Helper()
+	batched, errs := make(inBatch, len(values)), make(chan error, len(values))
+	cl = k.Kgo(append(opts, kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ManualFlushing(), kgo.WithHooks(batched))...)
+	return cl, func() {
+		k.Helper()
+		ctx := k.Ctx()
+		for _, v := range values {
+			cl.Produce(ctx, &kgo.Record{Topic: k.Topic, Value: []byte(v)}, func(_ *kgo.Record, err error) { errs <- err })
 		}
-	}
-	require.NoError(k, cl.Flush(ctx))
-	for range values {
-		require.NoError(k, <-errs)
+		for range values {
+			select {
+			case <-batched:
+			case err := <-errs:
+				require.FailNow(k, "a record was not batched", "%v", err)
+			}
+		}
+		require.NoError(k, cl.Flush(ctx))
+		for range values {
+			require.NoError(k, <-errs)
+		}
 	}
 }
 
