@@ -41,9 +41,10 @@ type call struct {
 type readKind int
 
 const (
-	readAbsent   readKind = iota // the key was never set, or was deleted
-	readLive                     // a value of the same process
-	readRestored                 // a value of an earlier process
+	readAbsent    readKind = iota // the key was never set, or was deleted
+	readLive                      // a value of the same process
+	readRestored                  // a value of an earlier process
+	readOutlasted                 // a value that has expired while the input waited
 	readExpired
 	readAtExpiry  // either result is right
 	readAfterLoss // the same, because retention may have deleted the value
@@ -102,6 +103,8 @@ func (m *model) expect(c call) (_ readKind, allowed []int64) {
 		return readAtExpiry, []int64{set.Input.Seq, none}
 	case c.AcceptsLoss && isRestored && isBeyondRetention:
 		return readAfterLoss, []int64{set.Input.Seq, none}
+	case m.expiry > 0 && c.Began.Sub(set.Ended) > m.expiry:
+		return readOutlasted, []int64{set.Input.Seq}
 	case isRestored:
 		return readRestored, []int64{set.Input.Seq}
 	}

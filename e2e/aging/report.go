@@ -43,10 +43,11 @@ type TableReport struct {
 	// AcceptedLosses counts the starts that have failed because retention had deleted values that the input may need.
 	AcceptedLosses int
 
-	Reads    int // committed calls that found what they should
-	Restored int // of these, with a value from an earlier process
-	Expired  int // without a value, because it had expired
-	AtExpiry int // so close to the expiry that either result was allowed
+	Reads     int // committed calls that found what they should
+	Restored  int // of these, with a value from an earlier process
+	Outlasted int // with a value that has expired while the input waited
+	Expired   int // without a value, because it had expired
+	AtExpiry  int // so close to the expiry that either result was allowed
 	// AfterLoss counts the reads of a value that retention may have deleted, so that either result was allowed.
 	AfterLoss int
 }
@@ -56,6 +57,8 @@ func (t *TableReport) addRead(kind readKind) {
 	switch kind {
 	case readRestored:
 		t.Restored++
+	case readOutlasted:
+		t.Outlasted++
 	case readExpired:
 		t.Expired++
 	case readAtExpiry:
@@ -89,7 +92,8 @@ func (r Report) String() string {
 	for _, name := range slices.Sorted(maps.Keys(r.Tables)) {
 		t := r.Tables[name]
 		fmt.Fprintf(&b, "table %s: restarts %d, after more than the retention %d, with an empty oldest segment %d\n", name, t.Restarts, t.LongDowntimes, t.EmptySegments)
-		fmt.Fprintf(&b, "  right reads %d: of restored values %d, of expired values %d, too close to the expiry to tell %d\n", t.Reads, t.Restored, t.Expired, t.AtExpiry)
+		fmt.Fprintf(&b, "  right reads %d: of restored values %d, of values that expired meanwhile %d, of expired values %d, too close to the expiry to tell %d\n",
+			t.Reads, t.Restored, t.Outlasted, t.Expired, t.AtExpiry)
 		if t.AcceptedLosses > 0 {
 			fmt.Fprintf(&b, "  accepted losses %d, with reads of values that retention may have deleted %d\n", t.AcceptedLosses, t.AfterLoss)
 		}
@@ -126,6 +130,7 @@ func (r Report) checkAged() error {
 	require("restarts with an empty oldest segment", r.Tables[monthTable.name].EmptySegments, once)
 	require("downtimes beyond the retention", r.Tables[secondsTable.name].LongDowntimes, once)
 	require("losses that a restore has reported", r.Tables[secondsTable.name].AcceptedLosses, once)
+	require("reads of values that expired while the input waited", r.Tables[secondsTable.name].Outlasted, once)
 	require("reads of expired values", r.Tables[secondsTable.name].Expired, 1)
 	for name, v := range r.Views {
 		require("loads of "+name, v.Loads, 1)

@@ -13,7 +13,7 @@ func agedReport() Report {
 	r.Cleanings["changelog"] = 40
 	r.LogStartMoves = 40
 	r.Tables[monthTable.name] = &TableReport{Restarts: 20, Restored: 20, EmptySegments: 1}
-	r.Tables[secondsTable.name] = &TableReport{Restarts: 20, Restored: 20, LongDowntimes: 1, AcceptedLosses: 1, Expired: 20}
+	r.Tables[secondsTable.name] = &TableReport{Restarts: 20, Restored: 20, LongDowntimes: 1, AcceptedLosses: 1, Outlasted: 1, Expired: 20}
 	r.Views[customersTopic] = &ViewReport{Loads: 20}
 	return r
 }
@@ -29,6 +29,7 @@ func TestRunFailsUnlessItHasAged(t *testing.T) {
 		"0 restarts with an empty":    func(r *Report) { r.Tables[monthTable.name].EmptySegments-- },
 		"0 downtimes":                 func(r *Report) { r.Tables[secondsTable.name].LongDowntimes-- },
 		"0 losses":                    func(r *Report) { r.Tables[secondsTable.name].AcceptedLosses-- },
+		"0 reads of values that":      func(r *Report) { r.Tables[secondsTable.name].Outlasted-- },
 		"19 reads of expired values":  func(r *Report) { r.Tables[secondsTable.name].Expired-- },
 		"19 loads":                    func(r *Report) { r.Views[customersTopic].Loads-- },
 	} {

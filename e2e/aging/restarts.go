@@ -55,7 +55,8 @@ func (t *table) stayUp(ctx context.Context) error {
 
 // downtimeAfter is less than a second, unless the changelog has a short retention. Then one downtime in four outlasts
 // the retention, so that the broker deletes the whole log. Another is about as long as the expiry, so that the broker
-// deletes only some of the records that the last checkpoint counts.
+// deletes only some of the records that the last checkpoint counts. A third is shorter than the expiry, so that values
+// expire while the input waits, but none that it needs is deleted.
 func (t *table) downtimeAfter(turn int) time.Duration {
 	retention := t.cleanup.retention
 	switch {
@@ -63,6 +64,8 @@ func (t *table) downtimeAfter(turn int) time.Duration {
 		return between(t.restarts, retention+time.Second, retention+5*time.Second)
 	case retention > 0 && turn%4 == 2:
 		return between(t.restarts, t.expiry/2, retention)
+	case retention > 0 && turn%4 == 3:
+		return between(t.restarts, t.expiry-2*time.Second, t.expiry-time.Second)
 	}
 	return between(t.restarts, 0, time.Second)
 }
