@@ -12,6 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/door"
+	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/kafka/transport"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/publisher"
 	"github.com/ktxn/ktxn/txnsession"
@@ -160,6 +163,70 @@ func TestOneDeadBrokerIsNoOutageOfTheCluster(t *testing.T) {
 		for _, err := range k.failuresOf(pub, func(int32) *kgo.Record { return record(sick, "") }) {
 			require.NotContains(k, err.Error(), "no broker is reachable")
 		}
+	})
+}
+
+// killAllBrokers is Net.DownAll as it looks over TCP, where the first write to an open connection still succeeds. The
+// injection counts those writes.
+func (k *kit) killAllBrokers() *faultnet.Injection {
+	lostWrites := k.Net.Inject(faultnet.Fault{
+		Key: faultnet.Any, Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.CutBefore,
+		Match: func(faultnet.Request) bool { return true },
+	})
+	k.Net.Inject(faultnet.Fault{Key: faultnet.Any, Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Refuse}) // the dials
+	return lostWrites
+}
+
+func TestWriteToADeadConnectionDoesNotHideAnOutage(t *testing.T) {
+	inBothVersions(t, func(k *kit) {
+		pub := k.publisher()
+		time.Sleep(15 * time.Second) // the bubble's clock; the pool now checks an ID before it lends it
+		idle, closeIdle := door.Of(k.nc).OwnLane()
+		defer closeIdle()
+		query := transport.Call{Target: transport.Node(0), New: func() kmsg.Request { return request.Metadata() }}
+		require.NoError(k, idle.Do(k.Ctx(), query).Err)
+
+		lostWrites := k.killAllBrokers()
+		ctx := k.Within(10*time.Second - time.Millisecond) // the call returns at its attempt's next stall check, 1 ms later
+		call := start(ctx, pub, record(0, ""))
+		<-ctx.Done()
+		require.Error(k, door.Of(k.nc).Unreachable())
+		before := lostWrites.Hits()
+		require.Error(k, idle.Do(k.Within(time.Microsecond), query).Err)
+		require.Greater(k, lostWrites.Hits(), before)
+		k.requireCause([]error{(<-call).err}, "no broker is reachable: .*connection refused")
+	})
+}
+
+func TestDeadCoordinatorIsNoOutageOfTheCluster(t *testing.T) {
+	inBothVersions(t, func(k *kit) {
+		require.NoError(k, k.cluster.MoveCoordinator(prefix+"-0", 2))
+		pub := k.publisherWith(publisher.Sessions(1))
+		time.Sleep(15 * time.Second) // the bubble's clock; the pool now checks an ID before it lends it
+		coordinator, ok := k.Net.Addr(2)
+		require.True(k, ok)
+		k.Net.Down(coordinator)
+		errs := k.failuresOf(pub, toEachPartition)
+		require.Regexp(k, "the coordinator has not confirmed .*connection refused", errors.Join(errs...))
+		require.NotContains(k, errors.Join(errs...).Error(), "no broker is reachable")
+	})
+}
+
+func TestSlowBrokersAreReachableAfterAnOutage(t *testing.T) {
+	inBubble(t, func(k *kit) {
+		pub := k.publisher()
+		k.Net.DownAll()
+		k.requireCause([]error{pub.Publish(k.Within(5*time.Second), record(0, ""))}, "no broker is reachable")
+
+		held := k.Net.Inject(faultnet.Fault{
+			Key: faultnet.Any, Node: faultnet.Any, Times: faultnet.Forever, Action: faultnet.Delay,
+			Match: func(r faultnet.Request) bool { return r.Key != int16(kmsg.ApiVersions) },
+		})
+		k.Net.UpAll()
+		err := pub.Publish(k.Within(5*time.Second), record(0, ""))
+		requireNotCommitted(k, err, context.DeadlineExceeded)
+		require.NotContains(k, err.Error(), "no broker is reachable")
+		require.Positive(k, held.Hits())
 	})
 }
 

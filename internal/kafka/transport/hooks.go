@@ -22,6 +22,19 @@ func (w watcher) OnBrokerConnect(meta kgo.BrokerMetadata, _ time.Duration, _ net
 	}
 }
 
+// OnBrokerRead forgets the failed dials, because a broker has responded. A successful write is no such proof:
+//
+//  1. All brokers die, and a dial to each fails.
+//  2. A request takes a connection that has been idle since before the outage. TCP accepts the write.
+//  3. Until each broker has been dialed again, errors would not say that no broker is reachable.
+//
+// Each connection begins with ApiVersions, so a broker that is back counts even if it is slow to serve other requests.
+func (w watcher) OnBrokerRead(_ kgo.BrokerMetadata, _ int16, _ int, _, _ time.Duration, err error) {
+	if err == nil {
+		w.c.obstacles.dials.clear()
+	}
+}
+
 func (w watcher) OnBrokerDisconnect(meta kgo.BrokerMetadata, _ net.Conn) {
 	w.c.versions.forget(meta.NodeID)
 }

@@ -24,8 +24,8 @@ type obstacles struct {
 	retries   coordinatorRetries
 }
 
-// Unreachable returns the error of the last dial if dials to all brokers have failed since the client last sent a
-// request. Otherwise it returns nil.
+// Unreachable returns the error of the last dial if dials to all brokers have failed since the client last received a
+// response. Otherwise it returns nil.
 func (c *Client) Unreachable() error {
 	addresses, last := c.obstacles.dials.get()
 	if last == nil {
@@ -41,7 +41,7 @@ func (c *Client) Unreachable() error {
 	return fmt.Errorf("no broker is reachable: %w", last)
 }
 
-// failedDials holds the dials that have failed since the last request was written.
+// failedDials holds the dials that have failed since the last response was read.
 type failedDials struct {
 	hasAny atomic.Bool // spares a healthy client's requests the mutex
 

@@ -90,10 +90,6 @@ func isHandover(err error) bool {
 func (w watcher) OnBrokerWrite(_ kgo.BrokerMetadata, key int16, _ int, _, _ time.Duration, err error) {
 	if err == nil {
 		w.c.NoteWrite(kmsg.Key(key))
-		isPartOfDial := key == int16(kmsg.ApiVersions) // a proxy may accept it, although its broker is down
-		if !isPartOfDial {
-			w.c.obstacles.dials.clear()
-		}
 	} else if !errors.Is(err, context.Canceled) {
 		w.c.NoteOutage()
 	}
