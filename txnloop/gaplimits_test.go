@@ -144,12 +144,12 @@ func (k *kit) fillGapList(n int) {
 	k.closedGaps()
 }
 
-// awaitManyRecords has a deadline for each 3,000 records. One for all of them would test the speed of the machine.
+// awaitManyRecords is awaitRecords, except that on a real clock it fails only if the loop stands still. The records of
+// one key take turns, so a deadline for all of them would test how soon a busy machine schedules a goroutine.
 func (p *process) awaitManyRecords(n int) {
 	p.k.Helper()
-	const step = 3000
-	for next := step; next < n; next += step {
-		p.awaitRecords(next)
+	for p.k.kafka != nil && p.Stats().Records < int64(n) {
+		p.awaitRecords(min(n, int(p.Stats().Records)+1))
 	}
 	p.awaitRecords(n)
 }
