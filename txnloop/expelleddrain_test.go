@@ -30,11 +30,14 @@ func TestFailingDeadLetterDoesNotBlockRebalance(t *testing.T) {
 		rejected := first.inject(kmsg.TxnOffsetCommit, faultnet.Answer, faultnet.Forever, kerr.UnknownMemberID.Code)
 		first.awaitFailure("dead letter")
 		require.Positive(k, rejected.Hits())
+		hits := rejected.Hits()
+		k.pass(10 * time.Second)
+		require.Greater(k, rejected.Hits(), hits+5, "outside a drain, the member stays and keeps retrying its dead letters")
 
 		joinedAt := time.Now()
 		second := run()
 		second.awaitPartitions(1)
-		require.Less(k, time.Since(joinedAt), 20*time.Second, "the drain takes 5 s, and the rebalance times out after 60 s")
+		require.Less(k, time.Since(joinedAt), 20*time.Second, "the rebalance times out only after 60 s")
 		k.produce(10)
 		second.awaitRecords(6) // half of the new records, and a dead letter
 		require.Len(k, k.read(k.letters), 1)

@@ -1,7 +1,5 @@
 package scheduler
 
-import "slices"
-
 // rebalance tracks a consumer group's rebalances, from [Revoking] to [AllowRebalance] and [Rejoined].
 type rebalance[R comparable] struct {
 	revocations  []revocation[R] // those that wait for their drain, oldest first
@@ -75,24 +73,9 @@ func (s *Scheduler[R]) partitionsToDrain(rev revocation[R]) []*partition[R] {
 	return rev.partitions
 }
 
-// mayGiveUp reports whether the drain of a rebalance is over. One that is out of time does not wait for failing commits:
-//
-//  1. During an outage, a commit outlasts the session timeout, and the group expels the member.
-//  2. Each commit now fails. A dead letter is tried again and again, ahead of the results that the drain waits for.
-//  3. The member learns of its expulsion only after it has allowed the rebalance. Until then it keeps fencing the next
-//     owner of its partitions, whose transactional IDs are the same.
-func (s *Scheduler[R]) mayGiveUp(partitions []*partition[R]) bool {
-	if s.isDrained(partitions) {
-		return true
-	}
-	areCommitsFailing := s.clock.now.Before(s.destination.backoff.until)
-	isHopeless := areCommitsFailing && s.clock.dueOrWake(s.drainUntil)
-	return isHopeless && !s.hasTxnInProgress() && !slices.ContainsFunc(partitions, s.hasRunningCall)
-}
-
 // allowRebalances drops the partitions of the revocations that are drained, in order, and lets their rebalances continue.
 func (s *Scheduler[R]) allowRebalances() {
-	for s.rebalance.isWaiting() && s.mayGiveUp(s.partitionsToDrain(s.rebalance.revocations[0])) {
+	for s.rebalance.isWaiting() && s.isDrained(s.partitionsToDrain(s.rebalance.revocations[0])) {
 		rev := s.rebalance.takeDrained()
 		s.reportStranded(rev.partitions)
 		s.dropAll(rev.partitions)

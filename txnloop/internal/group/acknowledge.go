@@ -112,6 +112,8 @@ func (ms *membership) send(ctx context.Context, session *txnsession.Session, req
 			if _, lost := ms.topicIDsIfOwned(g, offsets); lost != nil {
 				return lost
 			}
+		case errors.Is(err, kerr.UnknownMemberID):
+			ms.noteExpulsion()
 		case errors.Is(err, txnsession.ErrTopicRecreated):
 			ms.abandon()
 			return txnsession.ErrTopicRecreated // without the advice to do what the loop has just done

@@ -36,7 +36,8 @@ type membership struct {
 	roundTrips roundTrips  // has a lock of its own
 	sizer      *fetchSizer // has a lock of its own
 
-	owned ownership
+	owned      ownership
+	isDraining bool // kgo's OnPartitionsRevoked waits for the scheduler
 	// knownIDs has the topic IDs that cl has seen. kgo keeps using a topic's first ID after it is recreated.
 	knownIDs map[string][16]byte
 	// stored has the committed offsets from kgo's last OffsetFetch. Only the goroutine in which kgo fetches
@@ -226,6 +227,7 @@ func (ms *membership) revoked(partitions map[string][]int32) {
 		a.revoking = true
 	}
 	e := scheduler.Revoking{Partitions: partitionIDsOf(owned), Suspend: ms.owned.isCautious(), Allow: func() { close(allowed) }}
+	ms.isDraining = true
 	ms.mu.Unlock()
 	if ms.ctx.Err() != nil {
 		return
@@ -240,8 +242,25 @@ func (ms *membership) revoked(partitions map[string][]int32) {
 	ms.endAssignments(partitions)
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
+	ms.isDraining = false
 	if e.Suspend && ms.joiningSince.IsZero() {
 		ms.joiningSince = time.Now()
+	}
+}
+
+// noteExpulsion ends the membership if the group has expelled the member during a drain. At any other time, kgo finds
+// that out with its next heartbeat. A drain would never end:
+//
+//  1. During an outage, a commit outlasts the session timeout while kgo waits in OnPartitionsRevoked.
+//  2. Each commit now fails. A dead letter is tried again and again, ahead of the results that the drain waits for.
+//  3. Each attempt fences the next owner of the partitions, whose transactional IDs are the same.
+//
+// A time limit for failing commits was rejected. It would discard results that a member of the group can still commit.
+func (ms *membership) noteExpulsion() {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	if ms.isDraining {
+		ms.abandon()
 	}
 }
 
