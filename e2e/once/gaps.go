@@ -37,6 +37,7 @@ func (r *run) watchGaps(ctx context.Context) {
 func (r *run) watchGapsUntil(ctx context.Context, end time.Time) {
 	firstGap := (int(r.inputsDue.Load())/keys + 1) * keys
 	var counted [groupPartitions]int
+	defer r.isPastGaps.Store(false)
 	for killed := 0; wait.Sleep(ctx, 250*time.Millisecond); {
 		r.mu.Lock()
 		visible, killedNow := r.output.perPartitionFrom(firstGap), r.report.Counters[kills]
@@ -51,5 +52,21 @@ func (r *run) watchGapsUntil(ctx context.Context, end time.Time) {
 			r.add(committedPastGaps, visible[p]-counted[p])
 		}
 		counted, killed = visible, killedNow
+		r.isPastGaps.Store(slices.Min(counted[:]) > 0 && time.Until(end) > time.Second)
+	}
+}
+
+// lacksKillPastGaps reports whether the run still needs a kill with results past a gap in each partition. r.mu is held.
+func (r *run) lacksKillPastGaps() bool {
+	return r.cfg.Gaps && r.cfg.NodeKills == 0 && r.report.Counters[killsPastGaps] == 0
+}
+
+// aimKill delays a kill until it is of that kind, if the run lacks one. By chance alone, eleven kills in a row can miss.
+func (r *run) aimKill(input context.Context) {
+	r.mu.Lock()
+	isNeeded := r.lacksKillPastGaps()
+	r.mu.Unlock()
+	if isNeeded {
+		await(input, waitTimeout, r.isPastGaps.Load)
 	}
 }

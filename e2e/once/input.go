@@ -85,6 +85,5 @@ func (r *run) needsInput() bool {
 		}
 	}
 	lacksCut := r.cfg.CutNodeEvery > 0 && (r.report.Counters[shortCuts] == 0 || r.report.Counters[longCuts] == 0)
-	lacksKill := r.cfg.Gaps && r.cfg.NodeKills == 0 && r.report.Counters[killsPastGaps] == 0
-	return lacksKill || lacksCut || !r.hadEachFault.Load()
+	return r.lacksKillPastGaps() || lacksCut || !r.hadEachFault.Load()
 }
