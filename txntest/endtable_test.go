@@ -9,6 +9,23 @@ import (
 	"github.com/twmb/franz-go/pkg/kerr"
 )
 
+// requireNotAdded requires the error that a request's version gets for a partition that is not in the transaction.
+//
+// Kafka verifies the writes of all clients in batches, and the version of a batch's first request decides between two
+// codes for all of them. On a shared cluster, that request can be another test's, so requireNotAdded then asks again.
+func requireNotAdded(t *testing.T, want *kerr.Error, send func() int16) {
+	t.Helper()
+	const attempts = 20
+	for range attempts {
+		code := send()
+		if code == want.Code {
+			return
+		}
+		require.Contains(t, []int16{kerr.InvalidTxnState.Code, kerr.TransactionAbortable.Code}, code)
+	}
+	require.Failf(t, "the code does not fit the version", "none of %d responses was %s", attempts, want.Message)
+}
+
 // Covers only first responses that do not depend on how fast markers are written.
 func TestEndTxnResponses(t *testing.T) {
 	t.Parallel()
@@ -203,7 +220,7 @@ func TestEndTxnResponses(t *testing.T) {
 			r.work(o, 0, "x", v)
 			require.Eventually(t, func() bool { return commitOffset(r, o, 4, 1) == kerr.TransactionAbortable.Code },
 				20*time.Second, 20*time.Millisecond, "the group's coordinator rejects them")
-			require.Equal(t, kerr.InvalidTxnState.Code, commitOffset(r, o, 3, 1))
+			requireNotAdded(t, kerr.InvalidTxnState, func() int16 { return commitOffset(r, o, 3, 1) })
 		}},
 		{"states", tv2, func(t *testing.T, r *raw, o owner, v int16) {
 			require.Equal(t, "Empty", r.describe().State)
@@ -266,7 +283,7 @@ func TestEndTxnResponses(t *testing.T) {
 			require.Zero(t, code)
 		}},
 		{"unregistered Produce", preTV2, func(t *testing.T, r *raw, o owner, _ int16) {
-			require.Equal(t, kerr.TransactionAbortable.Code, r.produce(o, 0, "x", 11))
+			requireNotAdded(t, kerr.TransactionAbortable, func() int16 { return r.produce(o, 0, "x", 11) })
 		}},
 		{"timeout out of range", anyTV, func(t *testing.T, r *raw, _ owner, _ int16) {
 			r.timeout = 16 * time.Minute
