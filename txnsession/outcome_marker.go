@@ -64,8 +64,8 @@ func (s *Session) findMarker(ctx context.Context, t *transaction) (Outcome, erro
 // one, or after a later epoch's record, belongs to another transaction. The exception is a
 // transaction that another owner has kept prepared. Its marker is recognized if the partition has had a
 // leader ever since the witness, because no earlier marker can then have been lost. Before TV2, that
-// condition applies to every marker, since the next transaction may have the same epoch. An abort marker may
-// also skip an epoch, and is recognized on the same condition, or on a release that loses no markers.
+// condition applies to every marker, since the next transaction may have the same epoch. An abort marker of
+// Kafka 4.0.0 may skip an epoch, and is recognized because that release loses no markers.
 func (s *Session) searchMarker(ctx context.Context, t *transaction) (marker, error) {
 	s.mu.Lock()
 	w := t.witnessLocked()

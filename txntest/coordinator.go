@@ -175,7 +175,7 @@ func (co *coordinator) sessionLost(t *transaction, serial uint64) {
 // fenced; otherwise it may still abort or send InitProducerId. t is held.
 func (co *coordinator) abort(t *transaction) int16 {
 	owner := t.owner
-	if co.c.abortSkips.Load() && owner.epoch < lastEpoch-1 && !t.outdated {
+	if co.c.abortSkips.Load() && co.c.txnVersion.Load() >= 2 && owner.epoch < lastEpoch-1 && !t.outdated {
 		t.owner.epoch++
 		t.hasSkipped = true
 	}

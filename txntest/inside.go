@@ -17,9 +17,9 @@ var _ = new(Cluster).backDoor // linters do not see that other packages use a do
 
 func (opener) Open(c *Cluster) *inside { return (*inside)(c) }
 
-// SkipEpochOnAbort makes the coordinator bump the epoch twice when it aborts a transaction itself. On a TV2 cluster,
-// Kafka 4.0.0 always does that (KAFKA-19367). Without TV2, every release can when it retries an abort that it has failed
-// to store. The last two epochs are bumped only once. The brokers still report the release of kfake.MaxVersions.
+// SkipEpochOnAbort makes the coordinator bump the epoch twice when it aborts a transaction itself on a TV2 cluster,
+// as Kafka 4.0.0 does (KAFKA-19367). It bumps the last two epochs only once. The release that the brokers report is
+// still that of kfake.MaxVersions.
 func (c *inside) SkipEpochOnAbort() { c.abortSkips.Store(true) }
 
 // LostMarkers returns the transactions that have stayed open in a partition, in the order of their ends.

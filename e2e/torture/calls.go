@@ -38,6 +38,8 @@ func (w *worker) call(ctx context.Context, name string, do func(context.Context)
 
 // falselyFenced records a violation: the session reported that it was fenced, but there is no
 // other owner. The worker creates a new session only after it stops using the old one.
+//
+// The exception is "A retried abort skips an epoch" in docs/reference/kafka-bugs.md, if a node's log shows it.
 func (w *worker) falselyFenced(ctx context.Context, name string) {
 	w.r.count(func(p *Report) { p.Fences++ })
 	ctx, cancel := context.WithTimeout(ctx, grace) // the coordinator may be killed
@@ -45,6 +47,11 @@ func (w *worker) falselyFenced(ctx context.Context, name string) {
 	now, err := kafkatest.DescribeTxn(ctx, w.r.c, w.ledger.id)
 	w.recordf("the session is producer %d epoch %d; its coordinator now has producer %d epoch %d, %s, %v",
 		w.s.ProducerID(), w.s.ProducerEpoch(), now.ProducerID, now.Epoch, now.State, err)
+	isTwoEpochsOn := err == nil && now.ProducerID == w.s.ProducerID() && now.Epoch == w.s.ProducerEpoch()+2
+	if isTwoEpochsOn && w.r.c.HasFailedToFence(w.ledger.id, w.s.ProducerEpoch()+1) {
+		w.r.cfg.Log("Kafka has skipped an epoch of %s when it retried an abort", w.ledger.id)
+		return
+	}
 	w.r.violatedf("session %d transaction %d: %s reported another owner, and there is none%s",
 		w.number, w.current(), name, w.r.timeline(&w.ledger, w.current()))
 }

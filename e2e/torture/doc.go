@@ -8,7 +8,7 @@
 //   - a transaction whose outcome stayed unknown has either all records visible or none;
 //   - a group's offset is that of its last committed transaction with an offset;
 //   - no session has reported another owner of its transactional ID, since none has one
-//     while it is used.
+//     while it is used, unless a coordinator's log shows that it has skipped an epoch.
 //
 // Most frozen nodes coordinate sessions, and wake soon after others have replaced them.
 // They then respond to the requests still in their sockets from stale state. A node that is cut

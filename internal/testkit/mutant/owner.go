@@ -41,7 +41,7 @@ func init() {
 		ownerMutant("owner/assumes-that-a-prepared-transaction-is-still-open", standingTest, Edit{facts, "t.EndInDoubt || t.IsPrepared", "t.EndInDoubt"}),
 		ownerMutant("owner/misses-a-takeover-after-the-last-epoch", epochTest, Edit{facts, "f.state == stateEmpty || ", ""}),
 		ownerMutant("owner/assumes-a-skipped-epoch-despite-the-marker", epochTest, Edit{facts, " && !e.markerDisprovesSkip(f.mayHaveOpened)", ""}),
-		ownerMutant("owner/takes-a-revival-for-a-takeover", "TestRevivalLeadsToANewProducerID", Edit{facts, "f.epoch = epochNext\n", "\n"}),
+		ownerMutant("owner/takes-a-revival-for-a-takeover", "TestRevivalLeadsToANewProducerID", Edit{facts, "f.epoch = epochNext", ""}),
 		ownerMutant("owner/takes-an-early-abort-for-the-timeout", "TestTransactionIsOverdueAfterItsTimeout", Edit{facts, "if e.IsEarlyAbort {", "if false {"}),
 		ownerMutant("owner/trusts-a-start-in-the-future", "TestStartTimeIsComparedWithTheRegistration", Edit{facts, "start.After(time.Now())", "false"}),
 		ownerMutant("owner/forgets-work-without-a-response", "TestRequestWithoutAResponseMayHaveOpenedATransaction",

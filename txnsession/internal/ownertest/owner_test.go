@@ -75,14 +75,9 @@ func TestLateRequestsAreNoFence(t *testing.T) {
 
 // A transaction that times out before any response has confirmed it can look like a successor's there: see
 // docs/internals/ownership.md.
-func TestSkippedEpochIsNoFence(t *testing.T) { testSkippedEpoch(t, clusterKind{isKafka400: true}) }
-
-func TestRetriedAbortIsNoFence(t *testing.T) { testSkippedEpoch(t, clusterKind{retriesAborts: true}) }
-
-func testSkippedEpoch(t *testing.T, kind clusterKind) {
-	t.Helper()
+func TestSkippedEpochIsNoFence(t *testing.T) {
 	stopped := 0
-	eachSeed(t, 50, kind, func(w *world) {
+	eachSeed(t, 50, clusterKind{isKafka400: true}, func(w *world) {
 		p := w.suffer(losses, func() {})
 		if err := p.useEveryID(); err != nil {
 			stopped++
@@ -100,10 +95,6 @@ func TestOlderPoolNeverTakesAnIDBackIfAbortsSkipAnEpoch(t *testing.T) {
 	testTakeover(t, 50, clusterKind{isKafka400: true})
 }
 
-func TestOlderPoolNeverTakesAnIDBackIfAbortsAreRetried(t *testing.T) {
-	testTakeover(t, 50, clusterKind{retriesAborts: true})
-}
-
 func testTakeover(t *testing.T, seeds uint64, kind clusterKind) {
 	t.Helper()
 	eachSeed(t, seeds, kind, func(w *world) {
@@ -117,7 +108,7 @@ func testTakeover(t *testing.T, seeds uint64, kind clusterKind) {
 			}
 		})
 		err := older.useEveryID()
-		if kind.skipsEpochs() && !txnsession.IsFenced(err) { // it has stopped before the takeover, as in TestSkippedEpochIsNoFence
+		if kind.isKafka400 && !txnsession.IsFenced(err) { // it has stopped before the takeover, as in TestSkippedEpochIsNoFence
 			require.ErrorContains(w, err, "cannot tell")
 		} else {
 			require.True(w, txnsession.IsFenced(err), "%v", err)

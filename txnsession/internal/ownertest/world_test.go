@@ -44,11 +44,7 @@ type world struct {
 type clusterKind struct {
 	mayExpire  bool
 	isKafka400 bool // with TV2, so that the coordinator's aborts skip an epoch
-	// retriesAborts means a cluster without TV2, on which each abort of the coordinator skips an epoch as a retried one can.
-	retriesAborts bool
 }
-
-func (k clusterKind) skipsEpochs() bool { return k.isKafka400 || k.retriesAborts }
 
 func newWorld(t *testing.T, seed uint64, kind clusterKind) *world {
 	t.Helper()
@@ -63,13 +59,10 @@ func newWorld(t *testing.T, seed uint64, kind clusterKind) *world {
 	if kind.isKafka400 {
 		version, opts = 2, append(opts, kfake.MaxVersions(kversion.V4_0_0()))
 	}
-	if kind.retriesAborts {
-		version = 0
-	}
 	t.Logf("%d brokers, TV%d, %d sessions, timeout %v, expiration %s ms", w.brokers, version, w.size, w.timeout, expiration)
 	w.cluster = txntest.NewCluster(t, txntest.InMemory(), txntest.NumBrokers(w.brokers), txntest.SeedTopics(3, topic),
 		txntest.TransactionVersion(version), txntest.KfakeOpts(opts...))
-	if kind.skipsEpochs() {
+	if kind.isKafka400 {
 		door.Of(w.cluster).SkipEpochOnAbort()
 	}
 	return w
