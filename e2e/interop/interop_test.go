@@ -48,6 +48,7 @@ func TestOtherClientsShareAGroupWithALoopAndReadEachOutputOnce(t *testing.T) {
 			s.runFaults()
 			s.requireAbortedOutputOfBoth()
 			s.requireKeysOnOnePartition()
+			s.requireExact("the log", testkit.Values(s.committed())) // so that a reader is not blamed for a member's fault
 
 			// A duplicate would come before the last record of its partition.
 			for partition := range int32(partitions) {

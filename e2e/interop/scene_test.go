@@ -169,11 +169,13 @@ func (s *scene) requireExact(reader string, values []string) {
 	for n := range s.sent {
 		want[n%keys] = append(want[n%keys], n)
 	}
+	withAuthors := make([][]string, keys)
 	for _, value := range values {
 		n, _ := s.parse(value)
 		got[n%keys] = append(got[n%keys], n)
+		withAuthors[n%keys] = append(withAuthors[n%keys], value)
 	}
 	for key := range keys {
-		require.Equal(s.t, want[key], got[key], "%s, key %d", reader, key)
+		require.Equal(s.t, want[key], got[key], "%s, key %d: %q", reader, key, withAuthors[key])
 	}
 }

@@ -83,7 +83,7 @@ type member struct {
 }
 
 func (m *member) run(ctx context.Context) error {
-	if err := errors.Join(m.producer.InitTransactions(ctx), m.consumer.Subscribe(m.input, m.dropRevoked)); err != nil {
+	if err := errors.Join(m.producer.InitTransactions(ctx), m.consumer.Subscribe(m.input, m.rebalance)); err != nil {
 		return err
 	}
 	for {
@@ -118,14 +118,37 @@ func (m *member) poll() {
 	}
 }
 
-// dropRevoked runs inside Poll. The next owner of a revoked partition reads its part of the batch again.
-func (m *member) dropRevoked(_ *kafka.Consumer, event kafka.Event) error {
-	if revoked, ok := event.(kafka.RevokedPartitions); ok {
-		for _, p := range revoked.Partitions {
+// rebalance runs inside Poll. The next owner of a revoked partition reads its part of the batch again.
+func (m *member) rebalance(_ *kafka.Consumer, event kafka.Event) error {
+	switch e := event.(type) {
+	case kafka.AssignedPartitions:
+		if m.consumer.GetRebalanceProtocol() == "COOPERATIVE" && len(e.Partitions) > 0 {
+			m.assignAtCommitted(e.Partitions)
+		}
+	case kafka.RevokedPartitions:
+		for _, p := range e.Partitions {
 			m.batch = slices.DeleteFunc(m.batch, func(msg *kafka.Message) bool { return msg.TopicPartition.Partition == p.Partition })
 		}
 	}
 	return nil
+}
+
+// assignAtCommitted takes the step that docs/migrating.md advises. Left to itself, librdkafka applies auto.offset.reset
+// if its assignment changes while a transaction delays the offsets. It does not return an error, because
+// confluent-kafka-go would ignore that and assign the partitions itself.
+func (m *member) assignAtCommitted(partitions []kafka.TopicPartition) {
+	hasError := func(p kafka.TopicPartition) bool { return p.Error != nil }
+	for {
+		committed, err := m.consumer.Committed(partitions, timeoutMillis)
+		if err != nil || slices.ContainsFunc(committed, hasError) {
+			log.Print("fetching the offsets again: ", err, committed)
+			continue
+		}
+		if err := m.consumer.IncrementalAssign(committed); err != nil {
+			log.Fatal(err)
+		}
+		return
+	}
 }
 
 func (m *member) commitBatch(ctx context.Context) error {
