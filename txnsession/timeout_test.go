@@ -55,7 +55,12 @@ func TestSessionContinuesAfterATimeout(t *testing.T) {
 		}
 		writers := make(map[string]*rawWriter) // a real Kafka takes seconds to time them out, all together
 		for name := range cases {
-			_, writers[name] = k.open(name, "lost", txnsession.TransactionTimeout(time.Second))
+			for attempt := 1; ; attempt++ {
+				writers[name] = k.writer(k.begun(name, txnsession.TransactionTimeout(time.Second)))
+				if k.beatsTimeout(attempt, func() error { return writers[name].write(0, "lost") }) {
+					break
+				}
+			}
 		}
 		for name, c := range cases {
 			k.step(name, func(t *testing.T) {
@@ -69,11 +74,42 @@ func TestSessionContinuesAfterATimeout(t *testing.T) {
 					}
 					require.Equal(t, want, w.s.State(), "%v", w.s.Err())
 				}
-				k.commitNext(k.afterTimeout(t, w.s, c.proceed(k, w.s)), name)
+				k.commitInTime(k.afterTimeout(t, w.s, c.proceed(k, w.s)), name)
 			})
 		}
 		require.ElementsMatch(t, slices.Collect(maps.Keys(cases)), k.committed())
 	})
+}
+
+// beatsTimeout runs the requests of a transaction whose timeout is a second, and reports whether they have succeeded. They
+// may fail only if a real broker has taken longer than that, and then only in the first attempts.
+func (k *kit) beatsTimeout(attempt int, requests func() error) bool {
+	k.Helper()
+	began := time.Now()
+	err := requests()
+	wasBrokerSlow := k.cluster == nil && time.Since(began) > time.Second
+	if !wasBrokerSlow || attempt == 10 {
+		require.NoError(k, err)
+	}
+	return err == nil
+}
+
+// commitInTime is commitNext for a session whose timeout is a second.
+func (k *kit) commitInTime(s *txnsession.Session, value string) {
+	k.Helper()
+	commit := func() error {
+		if err := k.writer(s).write(0, value); err != nil {
+			return err
+		}
+		return s.Commit(k.Ctx())
+	}
+	for attempt := 1; ; attempt++ {
+		require.NoError(k, s.Begin(k.Ctx()))
+		if k.beatsTimeout(attempt, commit) {
+			return
+		}
+		require.NoError(k, s.Abort(k.Ctx()))
+	}
 }
 
 func abort(k *kit, s *txnsession.Session) error { return s.Abort(k.Ctx()) }
