@@ -12,6 +12,9 @@ import (
 	"github.com/ktxn/ktxn/txnsession"
 )
 
+// javaBuildTime bounds a test's first call of Java's producer or of Flink, which may have to download and compile them.
+const javaBuildTime = 10 * time.Minute
+
 // A transaction that Java's producer began and left open is committed by a
 // session that knows its ID, producer ID and epoch, and nothing else.
 func TestJavaBeginsAndASessionCommits(t *testing.T) {
@@ -20,7 +23,7 @@ func TestJavaBeginsAndASessionCommits(t *testing.T) {
 	k := onKafka(t, kafkatest.Latest(), 1)
 	nc := k.Client()
 	id := kafkatest.UniqueID(t)
-	open, err := kafkatest.JavaOpenTxn(k.Ctx(), k.Kafka, id, k.Topic, 100)
+	open, err := kafkatest.JavaOpenTxn(k.Within(javaBuildTime), k.Kafka, id, k.Topic, 100)
 	require.NoError(t, err)
 	require.Empty(t, k.Committed())
 
@@ -52,7 +55,7 @@ func TestJavaBeginsAndASessionCommits(t *testing.T) {
 func TestASessionPreparesAndFlinkCommits(t *testing.T) {
 	t.Parallel()
 	k := onKafka(t, kafkatest.Latest(), 1)
-	s := k.ready(k.Client(), txnsession.TransactionTimeout(10*time.Minute)) // the first call of Flink may have to download it
+	s := k.ready(k.Client(), txnsession.TransactionTimeout(javaBuildTime))
 	p := k.producer(s)
 	var want []string
 	for _, v := range []string{"first", "second"} {
@@ -63,7 +66,7 @@ func TestASessionPreparesAndFlinkCommits(t *testing.T) {
 		require.Equal(t, want, testkit.Values(k.Committed()))
 		want = append(want, v)
 
-		require.NoError(t, kafkatest.FlinkCommit(k.Ctx(), k.Kafka, kafkatest.OpenTxn{
+		require.NoError(t, kafkatest.FlinkCommit(k.Within(javaBuildTime), k.Kafka, kafkatest.OpenTxn{
 			TransactionalID: txn.TransactionalID, ProducerID: txn.ProducerID, Epoch: txn.ProducerEpoch,
 		}))
 		require.Equal(t, want, testkit.Values(k.Committed()))
