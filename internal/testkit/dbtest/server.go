@@ -114,12 +114,16 @@ func (s *Server) initialize(ctx context.Context) (err error) {
 	default: // MariaDB needs no system tables with --skip-grant-tables
 		return nil
 	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
 	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("%w: %s", err, out)
 	}
 	return nil
 }
 
+// command returns a command that Linux kills when the thread that started it ends. Lock that thread until
+// the command has exited, or another goroutine can take the thread and end it.
 func (s *Server) command(ctx context.Context, path string, args ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, path, args...)
 	cmd.Dir, cmd.Env, cmd.SysProcAttr = s.dir, append(os.Environ(), s.program.env()...), serverAttr()
@@ -155,7 +159,8 @@ func (s *Server) Restart(ctx context.Context) error {
 	cmd.Stdout, cmd.Stderr = log, log
 	started, exited := make(chan error), make(chan struct{})
 	go func() {
-		runtime.LockOSThread() // the kernel kills the server when this thread ends
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
 		defer close(exited)
 		err := cmd.Start()
 		if started <- err; err == nil {
