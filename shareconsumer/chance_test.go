@@ -209,7 +209,7 @@ func (c *chance) disturb(rnd *rand.Rand) {
 // their state, so two members can hold a record and both accept it successfully (see
 // TestLateAcknowledgementOfWhatIsDone). To run it longer, with other seeds:
 //
-//	KTXN_SHARE_SEEDS=100 go test -race -v -timeout 30m -run TestChance ./shareconsumer
+//	KTXN_SHARE_SEEDS=100 ./test -race ./shareconsumer -run TestChance
 func TestChance(t *testing.T) {
 	t.Parallel()
 	seeds := 2

@@ -209,7 +209,7 @@ func (c *crowd) waitForHalf(unaccepted int) {
 
 // crowdRecords is how many records TestManyMembers takes; the whole run is
 //
-//	KTXN_SHARE_RECORDS=500000 go test -race -v -timeout 20m -run TestManyMembers ./shareconsumer
+//	KTXN_SHARE_RECORDS=500000 ./test -race ./shareconsumer -run TestManyMembers
 func crowdRecords() (records, rounds int) {
 	if v, err := strconv.Atoi(os.Getenv("KTXN_SHARE_RECORDS")); err == nil && v > 0 {
 		return v, 20

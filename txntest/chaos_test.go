@@ -18,7 +18,7 @@ import (
 
 // chaosTime is how long TestChaos runs. The long form:
 //
-//	KTXN_CHAOS=30s go test -race -run TestChaos ./txntest
+//	KTXN_CHAOS=30s ./test -race ./txntest -run TestChaos
 func chaosTime(t *testing.T) time.Duration {
 	t.Helper()
 	if s := os.Getenv("KTXN_CHAOS"); s != "" {
