@@ -1,3 +1,5 @@
+//go:build linux
+
 package dbtest
 
 import (
@@ -37,7 +39,7 @@ func endThreads(ctx context.Context) {
 
 // serverWithEmptyInitdb returns a server whose initdb does nothing.
 func serverWithEmptyInitdb(t *testing.T) *Server {
-	dir, err := os.MkdirTemp("", "ktxn-db-") // the server's user cannot enter t.TempDir
+	dir, err := os.MkdirTemp("", "ktxn-db-") //nolint:usetesting // the server's user cannot enter t.TempDir
 	require.NoError(t, err)
 	s := &Server{Kind: Postgres, dir: dir, program: program{path: filepath.Join(dir, "postgres")}}
 	t.Cleanup(s.Close)
