@@ -72,6 +72,14 @@ func AddOffsets(id string, ident Identity, group string) transport.Call {
 	}
 }
 
+// EndUnderTV2 returns an EndTxn that bumps the epoch. An abort does so even if no transaction is open.
+func EndUnderTV2(id string, ident Identity, commit bool) transport.Call {
+	call := EndBeforeTV2(id, ident, commit)
+	call.MinVersion = 5
+	call.MaxVersion = 0
+	return call
+}
+
 // EndBeforeTV2 returns an EndTxn in the older protocol, which bumps no epoch.
 func EndBeforeTV2(id string, ident Identity, commit bool) transport.Call {
 	return transport.Call{

@@ -224,7 +224,7 @@ func (l *ledger) finishEmpty(ctx context.Context) error {
 	}
 	call := coordinator.EndBeforeTV2(l.id, e.ident, e.verdict == Committed)
 	if e.tv2 {
-		call.MinVersion, call.MaxVersion = 5, 0
+		call = coordinator.EndUnderTV2(l.id, e.ident, e.verdict == Committed)
 	}
 	res := l.w.tc.LaneOf(l.id).Do(ctx, call)
 	mayArriveLate := res.NoResponse && !e.tv2 // and would then end the session's next transaction
