@@ -185,7 +185,26 @@ func (s *story) isNoticedTooLate() bool {
 	isAdded := isBlind && !joined.isWrite() && s.hadSign(s.until)
 	first := slices.IndexFunc(s.signs, func(e event) bool { return e.proc == s.write.proc && e.at.After(s.write.at) })
 	mayHaveSentOffsets := s.isGroup() && !s.IsOpen() && first >= 0 && s.signs[first].text == kmsg.TxnOffsetCommit.Name()
-	return s.Lost.Commit && (isAdded || mayHaveSentOffsets || s.followsLostRepair())
+	return s.Lost.Commit && (isAdded || mayHaveSentOffsets || s.followsLostRepair() || s.followsBlindAdd())
+}
+
+// followsBlindAdd reports whether, before TV2, B has joined the partition when it already included another one
+// whose commit marker was lost, and which it had added without a reason to check.
+func (s *story) followsBlindAdd() bool {
+	joined, isJoined := s.find(func(r request) bool { return s.names(r) && r.at.After(s.Lost.At) })
+	if s.tv2() || s.IsOpen() || !isJoined {
+		return false
+	}
+	return slices.ContainsFunc(s.w.losses(), func(l markerloss.Loss) bool {
+		other := s.w.storyOf(l)
+		add, isBlind := other.blindJoin()
+		isLostCommitElsewhere := l.ProducerID == s.ProducerID && l.Lost.Commit && other.at != s.at
+		isEarlierAdd := !add.isWrite() && add.at.Before(joined.at) && add.epoch == joined.epoch
+		hasEndedBetween := s.has(func(r request) bool {
+			return r.key == kmsg.EndTxn && r.at.After(add.at) && r.at.Before(joined.at)
+		})
+		return isLostCommitElsewhere && isBlind && isEarlierAdd && !hasEndedBetween
+	})
 }
 
 // followsLostRepair reports whether B has added the partition after an empty transaction whose marker was lost too,
