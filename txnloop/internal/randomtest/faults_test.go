@@ -47,6 +47,7 @@ func killProcess(w *world) {
 	p := w.slots[slot]
 	p.logf("dies")
 	w.update(func() { w.dead[p] = true })
+	w.notePossiblyLostFetch()
 	pick(w.scenario, p.net.DownAll, p.net.BlackholeAll)()
 	p.stop()
 	w.replace(slot)
@@ -54,6 +55,7 @@ func killProcess(w *world) {
 
 func cutNetwork(w *world) {
 	p := w.slots[w.drawSlot()]
+	w.notePossiblyLostFetch()
 	w.after(w.cut(w.chooser, p.net, p.logf), func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
@@ -129,6 +131,10 @@ func (w *world) inject(f txntest.Fault) {
 
 func (w *world) injectForAWhile(f txntest.Fault) {
 	w.logf("fault for %s: %+v", kmsg.NameForKey(f.Key), f)
+	hitsFetches := f.Key == int16(kmsg.ShareFetch) || f.Key == txntest.AnyKey
+	if hitsFetches && f.Action == txntest.CutAfter {
+		w.notePossiblyLostFetch()
+	}
 	injection := w.cluster.Inject(f)
 	w.after(4*time.Second, func() {
 		if injection.Remove(); injection.Hits() > 0 {
@@ -136,6 +142,8 @@ func (w *world) injectForAWhile(f txntest.Fault) {
 		}
 	})
 }
+
+func (w *world) notePossiblyLostFetch() { w.update(func() { w.mayHaveLostFetch = true }) }
 
 func stallMarkers(w *world) {
 	d := w.upTo(2 * time.Second)
@@ -151,8 +159,13 @@ func moveLeader(w *world) {
 	case w.kind.claims && w.oneIn(3):
 		topic, partition = claimTopic, 0
 	}
+	err := w.cluster.MoveLeader(topic, partition, node)
+	if topic == claimTopic && err != nil {
+		require.ErrorContains(w.t, err, "not found", "only a claim log that no member has created yet cannot move")
+		return
+	}
+	require.NoError(w.t, err)
 	w.logf("%s/%d moves to node %d", topic, partition, node)
-	require.NoError(w.t, w.cluster.MoveLeader(topic, partition, node))
 }
 
 func moveCoordinator(w *world) {

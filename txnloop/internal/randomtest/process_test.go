@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"testing/synctest"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/wait"
 	"github.com/ktxn/ktxn/netclient"
+	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/state"
 	"github.com/ktxn/ktxn/txnloop"
 )
@@ -100,6 +102,10 @@ func (p *process) run(ctx context.Context) error {
 	err := use(p.seen, p.loop.Run)(ctx)
 	p.logf("Run returns %v", err)
 	stats := use(p.seen, p.loop.Stats)()
+	isUnseenDrop := p.isUnseenDrop(err)
+	if isUnseenDrop {
+		p.recoverDrops(ctx)
+	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err != nil {
@@ -114,7 +120,7 @@ func (p *process) run(ctx context.Context) error {
 		p.errorf("Run returns nil although its context is not done")
 	case errors.Is(err, state.ErrMismatch):
 		p.errorf("Run ends with a mismatch although nobody has touched the offsets or the changelog: %v", err)
-	case err != nil && !p.wasMisused && !isStuck && !isDropped:
+	case err != nil && !p.wasMisused && !isStuck && !isDropped && !isUnseenDrop:
 		p.errorf("Run ends although nobody has to act: %v", err)
 	case !p.stoppedAt.IsZero() && time.Since(p.stoppedAt) > p.stopTimeout+stopAllowance:
 		p.errorf("Run has taken %v to stop", time.Since(p.stoppedAt))
@@ -125,6 +131,29 @@ func (p *process) run(ctx context.Context) error {
 	}
 	p.wasMisused = p.wasMisused && isStuck // a call that was left behind belongs to no Run
 	return err
+}
+
+// isUnseenDrop reports whether Run has asked an operator about passed records, and has had a reason. At a delivery
+// limit of 2, one lost response is enough for the group to drop a record that no member has received twice.
+func (p *process) isUnseenDrop(err error) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	asksOperator := errors.Is(err, shareconsumer.ErrClaimLogConfig) && strings.Contains(err.Error(), "ktxn claims recover")
+	return asksOperator && p.lowDeliveryLimit && p.mayHaveLostFetch
+}
+
+// recoverDrops follows "Skipping records" in docs/reference/claim-log.md. If a fault makes it fail, the next Run asks again.
+func (p *process) recoverDrops(ctx context.Context) {
+	nc, err := p.cluster.NewClient()
+	if err != nil {
+		p.errorf("the operator has no client: %v", err)
+		return
+	}
+	defer nc.Close()
+	for _, topic := range p.topics {
+		err := shareconsumer.MarkDropped(ctx, nc, claimTopic, group, topic)
+		p.logf("an operator recovers the records of %s: %v", topic, err)
+	}
 }
 
 // noteIdle polls Status during a pause. The caller holds world.mu.

@@ -48,6 +48,8 @@ type world struct {
 	callsByTx map[*txnloop.Tx]*call
 	kept      []func() // use the Tx of a call after its end
 	dead      map[*process]bool
+	// mayHaveLostFetch is set once a fault may have kept the response to a ShareFetch from its process.
+	mayHaveLostFetch bool
 
 	logMu sync.Mutex
 	lines []string
