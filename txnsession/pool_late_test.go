@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/ktxn/ktxn/internal/testkit"
@@ -73,4 +74,43 @@ func TestAbortForALateRequestSparesASuccessor(t *testing.T) {
 		require.NoError(t, next.Commit(k.Ctx()))
 		require.Equal(t, []string{"successor's"}, k.committed())
 	})
+}
+
+func TestPoolContinuesIfItsAbortForALateRequestIsRejected(t *testing.T) {
+	for _, rejection := range []*kerr.Error{kerr.InvalidTxnState, kerr.InvalidRequest, kerr.UnsupportedVersion, kerr.UnknownProducerID} {
+		t.Run(rejection.Message, func(t *testing.T) {
+			onTV2(t, func(t *testing.T, k *kit) {
+				p := k.pool(1)
+				s, _ := k.closedWithRequestInFlight(p)
+				abort := k.inject(kmsg.EndTxn, faultnet.Answer, forever, rejection.Code)
+				p.Release(s)
+				k.acquire(p)
+				require.NoError(t, abort.WaitHits(k.Ctx(), 1))
+			})
+		})
+	}
+}
+
+// While Kafka writes the markers of the last epoch, it reports the old producer ID with epoch 32767. txntest does not.
+func TestPoolContinuesIfItsAbortChangesTheProducerID(t *testing.T) {
+	for _, reportsLeft := range []int{1, 2} {
+		onTV2(t, func(t *testing.T, k *kit) {
+			require.NoError(t, k.cluster.SetEpoch("p-0", 32765))
+			p := k.pool(1)
+			s, _ := k.closedWithRequestInFlight(p)
+			require.Equal(t, int16(32766), s.ProducerEpoch())
+			exhausted := s.ProducerID()
+			k.rewrite(kmsg.DescribeTransactions, forever, func(_ kmsg.Request, resp kmsg.Response) {
+				st := &resp.(*kmsg.DescribeTransactionsResponse).TransactionStates[0]
+				if st.ProducerID != exhausted && reportsLeft > 0 {
+					reportsLeft--
+					st.State, st.ProducerID, st.ProducerEpoch = "PrepareAbort", exhausted, 32767
+				}
+			})
+			p.Release(s)
+			require.NoError(t, p.Do(k.Ctx(), k.producing("next")))
+			require.Equal(t, []string{"next"}, k.committed())
+			require.Zero(t, reportsLeft)
+		})
+	}
 }

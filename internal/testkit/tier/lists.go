@@ -75,6 +75,7 @@ var longTests = list{
 		"TestBeginAvoidsTheLastEpochOnKafka40",
 		"TestCommitAtTheLastEpoch",
 		"TestInitializeSkipsToTheLastEpoch",
+		"TestPoolContinuesIfItsAbortChangesTheProducerID",
 		"TestTakeoverAtTheLastEpochIsAFence",
 		"TestTransactionAtEpoch32767",
 	},
