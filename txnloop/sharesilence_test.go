@@ -3,6 +3,7 @@ package txnloop_test
 import (
 	"context"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -115,6 +116,7 @@ func TestHealthyShareGroupRarelyListsOffsets(t *testing.T) {
 				each()
 				k.pass(time.Second)
 			}
+			synctest.Wait() // a fetch is due at this very instant
 			return lists + p.net.Requests(int16(kmsg.ListOffsets)), fetches + p.net.Requests(int16(kmsg.ShareFetch))
 		}
 		lists, _ := during(func() { k.produce(2) })
