@@ -202,3 +202,19 @@ func (k *kit) describe(id string) kmsg.DescribeTransactionsResponseTransactionSt
 	require.Len(k, resp.TransactionStates, 1)
 	return resp.TransactionStates[0]
 }
+
+// setTransactionVersion upgrades or downgrades the cluster's transaction.version.
+func (k *kit) setTransactionVersion(level int16) {
+	k.Helper()
+	const upgrade, safeDowngrade = 1, 2
+	f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
+	f.Feature, f.MaxVersionLevel, f.UpgradeType = "transaction.version", level, upgrade
+	if level < 2 {
+		f.UpgradeType = safeDowngrade
+	}
+	req := kmsg.NewPtrUpdateFeaturesRequest()
+	req.FeatureUpdates = append(req.FeatureUpdates, f)
+	resp, err := req.RequestWith(k.Ctx(), k.raw)
+	require.NoError(k, err)
+	require.Zero(k, resp.ErrorCode, "%+v", resp)
+}

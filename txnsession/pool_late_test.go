@@ -2,6 +2,7 @@ package txnsession_test
 
 import (
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -89,6 +90,30 @@ func TestPoolContinuesIfItsAbortForALateRequestIsRejected(t *testing.T) {
 			})
 		})
 	}
+}
+
+func TestPoolSendsNoAbortForALateRequestAfterADowngrade(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s, _ := k.closedWithRequestInFlight(p)
+		k.setTransactionVersion(0)
+		p.Release(s)
+		require.NoError(t, p.Do(k.Ctx(), k.producing("next")))
+		require.Equal(t, []string{"next"}, k.committed())
+	})
+}
+
+func TestClosingPoolDoesNotWaitForTheAbortForALateRequest(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s, _ := k.closedWithRequestInFlight(p)
+		abort := k.inject(kmsg.EndTxn, faultnet.CutBefore, forever, 0)
+		p.Release(s)
+		require.NoError(t, abort.WaitHits(k.Ctx(), 1))
+		began := time.Now()
+		require.NoError(t, p.Close(k.Ctx()))
+		require.Less(t, time.Since(began), time.Second)
+	})
 }
 
 // While Kafka writes the markers of the last epoch, it reports the old producer ID with epoch 32767. txntest does not.

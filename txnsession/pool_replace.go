@@ -30,7 +30,10 @@ func (p *Pool) replace(id *poolID, released time.Time) error {
 	if old.leftOpen().mustEnd() {
 		ctx = p.ending
 	}
-	ident, err := old.identityToPassOn(ctx, released)
+	ident, isConfirmed, err := old.identityToPassOn(ctx, released)
+	if err == nil && isConfirmed {
+		err = old.abortUnopened(p.lending, ident)
+	}
 	if err != nil {
 		return err
 	}
@@ -63,12 +66,12 @@ func (p *Pool) install(id *poolID, s *Session) error {
 	return nil
 }
 
-// identityToPassOn returns the identity that the replacement of s initializes with. It
-// fails while the last transaction of s may be open, since Initialize would abort that.
-func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (identity, error) {
+// identityToPassOn returns the identity that the replacement of s initializes with, and whether the coordinator has
+// confirmed it. It fails while the last transaction of s may be open, since Initialize would abort that.
+func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (_ identity, isConfirmed bool, _ error) {
 	// The end of a repair bumps the epoch, which would later look like a takeover.
 	if err := s.ledger.FinishRepair(ctx); err != nil {
-		return coordinator.NoIdentity, err
+		return coordinator.NoIdentity, false, err
 	}
 	s.mu.Lock()
 	held := s.ident
@@ -84,22 +87,22 @@ func (s *Session) identityToPassOn(ctx context.Context, released time.Time) (ide
 	cannotDescribe := transport.CannotDescribe(err)
 	switch {
 	case found.owner == owner.Other:
-		return coordinator.NoIdentity, s.newError("release", isFenced|isFatal, false, kerr.ProducerFenced)
+		return coordinator.NoIdentity, false, s.newError("release", isFenced|isFatal, false, kerr.ProducerFenced)
 	case found.owner == owner.Unknowable,
 		cannotDescribe && errors.Is(s.Err(), errEpochRejected): // a new session would be rejected too
-		return coordinator.NoIdentity, s.newError("release", isFatal, false, errOwnerUnknown)
+		return coordinator.NoIdentity, false, s.newError("release", isFatal, false, errOwnerUnknown)
 	case found.owner == owner.Nobody:
 		// A coordinator accepts any identity for an ID that it does not know. Without
 		// one, a retry would take the ID from a successor that took over meanwhile.
-		return held, nil
+		return held, false, nil
 	case err != nil && !cannotDescribe:
-		return coordinator.NoIdentity, err
+		return coordinator.NoIdentity, false, err
 	case found.owner == owner.Us:
-		return found.now, s.checkProducerIDStays(ctx, found.now)
+		return found.now, true, s.checkProducerIDStays(ctx, found.now)
 	}
 	// A newer epoch may be a successor's. Initialize checks again, and then reports a
 	// fence.
-	return held, nil
+	return held, false, nil
 }
 
 // checkProducerIDStays fails if now, an identity that the coordinator has reported, may be temporary. While Kafka ends
@@ -115,6 +118,38 @@ func (s *Session) checkProducerIDStays(ctx context.Context, now identity) error 
 	}
 	if st.IsEnding() || st.Identity() != now {
 		return errNotSeenEnded
+	}
+	return nil
+}
+
+// abortUnopened aborts the last transaction of s if it ran under TV2, and the coordinator still has its identity, now.
+// That bumps the epoch, and so prevents this sequence:
+//
+//  1. A request of the transaction is delayed in the network, and the abort in Close is lost.
+//  2. The replacement of s inherits the epoch, but does not know the transaction.
+//  3. The request arrives and opens the transaction.
+//  4. The coordinator aborts it, and the replacement takes the new epoch for a successor's.
+//
+// Passing the transaction on would explain that epoch too. But the replacement could then mistake a successor's open
+// transaction for it, and abort that with its InitProducerId. EndTxn compares the epochs first.
+//
+// The abort is only a precaution. It is given up after a final error, and when lending is done: no replacement follows then.
+func (s *Session) abortUnopened(lending context.Context, now identity) error {
+	left := s.leftOpen()
+	mayOpenLate := left.mayBeOpen && left.txn.tv2() && left.txn.ident == now
+	mayCommit := left.prepared || left.commitUnresolved
+	if !mayOpenLate || mayCommit {
+		return nil
+	}
+	// After a downgrade to version 0, this request would block the ID until its coordinator restarts.
+	version, err := s.tc.TransactionVersion(lending, s.id, true)
+	hasTV2 := err == nil && version >= 2
+	if !hasTV2 {
+		return nil
+	}
+	res := s.tc.LaneOf(s.id).Do(lending, coordinator.EndUnderTV2(s.id, now, false))
+	if res.Err == nil || mayBeFence(res.Err) {
+		return errNotSeenEnded // The next step checks whose the new epoch is.
 	}
 	return nil
 }
@@ -135,10 +170,7 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 		epochBumped := found.owner != owner.Unclear && found.now != t.ident
 		timedOut := !s.cfg.twoPhase && time.Since(released) > left.timeout
 		mayCommit := left.prepared || left.commitUnresolved
-		mayOpenLate := t.tv2() && found.owner == owner.Us && !epochBumped
 		switch {
-		case mayOpenLate && !mayCommit:
-			return found, s.abortUnopened(ctx, t)
 		case epochBumped, timedOut:
 			return found, nil
 		case found.cannotDescribe && !left.prepared:
@@ -159,27 +191,6 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 		return found, err
 	}
 	return found, errNotSeenEnded
-}
-
-// abortUnopened aborts a TV2 transaction of s that the coordinator has not opened, and so bumps the epoch. It prevents
-// this sequence:
-//
-//  1. A request of t is delayed in the network, and the abort in Close is lost.
-//  2. The replacement of s inherits the epoch, but does not know t.
-//  3. The request arrives and opens t.
-//  4. The coordinator aborts t, and the replacement takes the new epoch for a successor's.
-//
-// Passing t on would explain that epoch too. But the replacement could then mistake a successor's open transaction
-// for t, and abort it with its InitProducerId. EndTxn compares the epochs first.
-func (s *Session) abortUnopened(ctx context.Context, t *transaction) error {
-	res := s.tc.LaneOf(s.id).Do(ctx, coordinator.EndUnderTV2(s.id, t.ident, false))
-	switch {
-	case res.Err == nil, mayBeFence(res.Err):
-		return errNotSeenEnded // The next step checks whose the new epoch is.
-	case res.Class.Retries(), ctx.Err() != nil:
-		return res.Err
-	}
-	return nil // A repeat would be rejected too, and Initialize may still succeed.
 }
 
 // endUndescribed is endLeftOpen before Kafka 3.0, where nothing reports a transaction as open. The response to its end may

@@ -155,13 +155,7 @@ func TestTxnVersionFollowsTheFinalizedFeature(t *testing.T) {
 		require.Equal(t, int16(4), version())
 		require.Equal(t, epoch, s.ProducerEpoch(), "the epoch is not bumped before TV2")
 
-		req := kmsg.NewPtrUpdateFeaturesRequest()
-		f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
-		f.Feature, f.MaxVersionLevel, f.UpgradeType = "transaction.version", 2, 1
-		req.FeatureUpdates = append(req.FeatureUpdates, f)
-		resp, err := req.RequestWith(k.Ctx(), k.raw)
-		require.NoError(t, err)
-		require.Zero(t, resp.ErrorCode, "%+v", resp)
+		k.setTransactionVersion(2)
 
 		inits := k.Requests(kmsg.InitProducerID)
 		k.commitNext(s, "b")
