@@ -72,7 +72,7 @@ func (b *bench) forCell(t *testing.T, test func(*testing.T, *bench)) {
 		own := &bench{seeds: c.ListenAddrs(), txnVersion: b.txnVersion, opts: b.opts, dial: dial}
 		own.connect(t)
 		if b.txnVersion < 2 && !b.capped {
-			own.lowerTxnVersion(t)
+			setTransactionVersion(t, own.raw, 0)
 		}
 		test(t, own)
 		own.verify(t)
@@ -106,21 +106,6 @@ func (b *bench) network() *faultnet.Net {
 		return faultnet.New()
 	}
 	return faultnet.New(faultnet.WithDialer(b.dial))
-}
-
-// lowerTxnVersion finalizes transaction.version 0.
-func (b *bench) lowerTxnVersion(t *testing.T) {
-	t.Helper()
-	req := kmsg.NewPtrUpdateFeaturesRequest()
-	f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
-	f.Feature, f.MaxVersionLevel, f.UpgradeType = "transaction.version", 0, 2
-	req.FeatureUpdates = append(req.FeatureUpdates, f)
-	resp, err := req.RequestWith(t.Context(), b.raw)
-	require.NoError(t, err)
-	require.Zero(t, resp.ErrorCode)
-	for _, r := range resp.Results {
-		require.Zero(t, r.ErrorCode)
-	}
 }
 
 // topic makes a topic and waits until the cluster has its leaders.

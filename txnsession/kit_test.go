@@ -204,8 +204,8 @@ func (k *kit) describe(id string) kmsg.DescribeTransactionsResponseTransactionSt
 }
 
 // setTransactionVersion upgrades or downgrades the cluster's transaction.version.
-func (k *kit) setTransactionVersion(level int16) {
-	k.Helper()
+func setTransactionVersion(t *testing.T, raw *kgo.Client, level int16) {
+	t.Helper()
 	const upgrade, safeDowngrade = 1, 2
 	f := kmsg.NewUpdateFeaturesRequestFeatureUpdate()
 	f.Feature, f.MaxVersionLevel, f.UpgradeType = "transaction.version", level, upgrade
@@ -214,7 +214,10 @@ func (k *kit) setTransactionVersion(level int16) {
 	}
 	req := kmsg.NewPtrUpdateFeaturesRequest()
 	req.FeatureUpdates = append(req.FeatureUpdates, f)
-	resp, err := req.RequestWith(k.Ctx(), k.raw)
-	require.NoError(k, err)
-	require.Zero(k, resp.ErrorCode, "%+v", resp)
+	resp, err := req.RequestWith(t.Context(), raw)
+	require.NoError(t, err)
+	require.Zero(t, resp.ErrorCode, "%+v", resp)
+	for _, r := range resp.Results {
+		require.Zero(t, r.ErrorCode)
+	}
 }

@@ -197,11 +197,7 @@ func TestPoolIsFencedAfterAnOlderClientHasCommittedItsPreparedTransaction(t *tes
 				s := k.acquireOpen(p, "prepared")
 				prepared, err := s.Prepare(k.Ctx())
 				require.NoError(t, err)
-				commit := kmsg.NewPtrEndTxnRequest()
-				commit.TransactionalID, commit.ProducerID, commit.ProducerEpoch, commit.Commit = "p-0", prepared.ProducerID, prepared.ProducerEpoch, true
-				resp, err := commit.RequestWith(k.Ctx(), k.kgo(kgo.MaxVersions(kversion.V3_9_0())))
-				require.NoError(t, err)
-				require.Zero(t, resp.ErrorCode)
+				k.commitAsOlderClient(prepared)
 				k.denyRead()
 				next := k.takeOver("p-0", opts...)
 				p.Release(s)
@@ -211,6 +207,18 @@ func TestPoolIsFencedAfterAnOlderClientHasCommittedItsPreparedTransaction(t *tes
 			}, txntest.KIP939())
 		})
 	}
+}
+
+// commitAsOlderClient commits in the protocol before TV2, which bumps no epoch.
+func (k *kit) commitAsOlderClient(prepared txnsession.PreparedTxn) {
+	k.Helper()
+	req := kmsg.NewPtrEndTxnRequest()
+	req.TransactionalID = prepared.TransactionalID
+	req.ProducerID, req.ProducerEpoch = prepared.ProducerID, prepared.ProducerEpoch
+	req.Commit = true
+	resp, err := req.RequestWith(k.Ctx(), k.kgo(kgo.MaxVersions(kversion.V3_9_0())))
+	require.NoError(k, err)
+	require.Zero(k, resp.ErrorCode)
 }
 
 // Kafka aborts the open transaction at epoch 32767, and gives the successor a new producer ID with epoch 0. The end of the

@@ -96,10 +96,26 @@ func TestPoolSendsNoAbortForALateRequestAfterADowngrade(t *testing.T) {
 	onTV2(t, func(t *testing.T, k *kit) {
 		p := k.pool(1)
 		s, _ := k.closedWithRequestInFlight(p)
-		k.setTransactionVersion(0)
+		setTransactionVersion(t, k.raw, 0)
 		p.Release(s)
 		require.NoError(t, p.Do(k.Ctx(), k.producing("next")))
 		require.Equal(t, []string{"next"}, k.committed())
+	})
+}
+
+// An older client commits without bumping the epoch. After an abort, the coordinator would report the opposite outcome.
+func TestPoolSendsNoAbortForATransactionThatAnOlderClientHasCommitted(t *testing.T) {
+	onTV2(t, func(t *testing.T, k *kit) {
+		p := k.pool(1)
+		s := k.acquireOpen(p, "prepared")
+		prepared, err := s.Prepare(k.Ctx())
+		require.NoError(t, err)
+		require.NoError(t, s.Close(k.Ctx()))
+		k.commitAsOlderClient(prepared)
+		p.Release(s)
+		k.acquire(p)
+		require.Zero(t, k.Requests(kmsg.EndTxn))
+		require.Equal(t, []string{"prepared"}, k.committed())
 	})
 }
 

@@ -137,8 +137,7 @@ func (s *Session) checkProducerIDStays(ctx context.Context, now identity) error 
 func (s *Session) abortUnopened(lending context.Context, now identity) error {
 	left := s.leftOpen()
 	mayOpenLate := left.mayBeOpen && left.txn.tv2() && left.txn.ident == now
-	mayCommit := left.prepared || left.commitUnresolved
-	if !mayOpenLate || mayCommit {
+	if !mayOpenLate || left.mayCommit() {
 		return nil
 	}
 	// After a downgrade to version 0, this request would block the ID until its coordinator restarts.
@@ -169,13 +168,12 @@ func (s *Session) endLeftOpen(ctx context.Context, left leftTransaction, release
 	case found.Verdict == Unknown:
 		epochBumped := found.owner != owner.Unclear && found.now != t.ident
 		timedOut := !s.cfg.twoPhase && time.Since(released) > left.timeout
-		mayCommit := left.prepared || left.commitUnresolved
 		switch {
 		case epochBumped, timedOut:
 			return found, nil
 		case found.cannotDescribe && !left.prepared:
 			return found, s.endUndescribed(ctx, left)
-		case mayCommit:
+		case left.mayCommit():
 			return found, errNotSeenEnded
 		}
 		return found, nil

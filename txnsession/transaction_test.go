@@ -155,7 +155,7 @@ func TestTxnVersionFollowsTheFinalizedFeature(t *testing.T) {
 		require.Equal(t, int16(4), version())
 		require.Equal(t, epoch, s.ProducerEpoch(), "the epoch is not bumped before TV2")
 
-		k.setTransactionVersion(2)
+		setTransactionVersion(t, k.raw, 2)
 
 		inits := k.Requests(kmsg.InitProducerID)
 		k.commitNext(s, "b")
