@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -68,7 +67,7 @@ func TestACLsOnAClaimLog(t *testing.T) {
 func TestReplicasOfAClaimLog(t *testing.T) {
 	kafkatest.Needs(t, kafkatest.ShareGroups)
 	k := onKafka(t, kafkatest.ThreeNodes(), 1)
-	nc, adm := k.Client(), kadm.NewClient(k.Kgo())
+	nc, raw := k.Client(), k.Kgo()
 	require.NoError(t, k.Session(nc, kafkatest.UniqueID(t)).Initialize(k.Ctx())) // creates the transaction log
 	require.NoError(t, shareconsumer.CreateClaimLog(k.Ctx(), nc, kafkatest.UniqueID(t), nil))
 	for want, c := range map[string]struct {
@@ -80,9 +79,8 @@ func TestReplicasOfAClaimLog(t *testing.T) {
 		"set unclean.leader.election.enable": {3, "unclean.leader.election.enable", "true"},
 	} {
 		topic := kafkatest.UniqueID(t)
-		_, err := adm.CreateTopic(k.Ctx(), 1, c.replicas, map[string]*string{"retention.ms": new("-1"), c.setting: &c.value}, topic)
-		require.NoError(t, err)
-		err = shareconsumer.CreateClaimLog(k.Ctx(), nc, topic, nil)
+		testkit.CreateTopic(t, raw, topic, 1, c.replicas, map[string]*string{"retention.ms": new("-1"), c.setting: &c.value})
+		err := shareconsumer.CreateClaimLog(k.Ctx(), nc, topic, nil)
 		require.ErrorIs(t, err, shareconsumer.ErrClaimLogConfig)
 		require.ErrorContains(t, err, want)
 	}

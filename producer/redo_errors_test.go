@@ -149,8 +149,7 @@ func TestRedoNamesCompaction(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			withCluster(t, func(k *kit, cluster *txntest.Cluster) {
 				k.Topic = "compacted"
-				_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), 1, 1, map[string]*string{"cleanup.policy": new("compact")}, k.Topic)
-				require.NoError(k, err)
+				testkit.CreateTopic(k, k.raw, k.Topic, 1, 1, map[string]*string{"cleanup.policy": new("compact")})
 				keyed := func(key string) *kgo.Record { return &kgo.Record{Topic: k.Topic, Key: []byte(key), Value: []byte("v")} }
 				saved := k.aborted(keyed("a"), keyed("b"))
 				_, other := k.start()

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 	"go.uber.org/goleak"
@@ -198,7 +197,6 @@ func rejectedRecord(k *testkit.Kit) *kgo.Record {
 	k.Helper()
 	r := &kgo.Record{Topic: k.Topic + "-small", Value: make([]byte, 2000)}
 	_, _ = rand.Read(r.Value) // so that compression does not help; Read never fails
-	_, err := kadm.NewClient(k.Kgo()).CreateTopic(k.Ctx(), 1, -1, map[string]*string{"max.message.bytes": new("1000")}, r.Topic)
-	require.NoError(k, err)
+	testkit.CreateTopic(k, k.Kgo(), r.Topic, 1, -1, map[string]*string{"max.message.bytes": new("1000")})
 	return r
 }

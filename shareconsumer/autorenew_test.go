@@ -5,11 +5,11 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kerr"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/shareconsumer"
 )
@@ -30,8 +30,7 @@ func TestAutoRenew(t *testing.T) {
 	each(t, func(k *kit) {
 		const lock = 3 * time.Second // a renewal may be late by a third of it
 		k.Topic += "-one"            // of which both members have the only partition
-		_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), 1, -1, nil, k.Topic)
-		require.NoError(k, err)
+		testkit.CreateTopic(k, k.raw, k.Topic, 1, -1, nil)
 		c := k.consumer(shareconsumer.AutoRenew())
 		r := k.locked(c, lock, "slow")
 		first, counted := r.AcquisitionDeadline(), r.DeliveryCount()

@@ -5,7 +5,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/testkit"
@@ -42,8 +41,7 @@ func TestRecordsCommittedAfterCloseAreRepeatedInANewGeneration(t *testing.T) {
 func TestBrokerDeadLettersARecordThatAClaimHasCommitted(t *testing.T) {
 	g := newRealShareGroup(t, kafkatest.BrokerDeadLetters)
 	letters := "dlq." + g.topic
-	_, err := kadm.NewClient(g.nc.KgoClient()).CreateTopic(g.ctx, 1, -1, map[string]*string{"errors.deadletterqueue.group.enable": new("true")}, letters)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, g.nc.KgoClient(), letters, 1, -1, map[string]*string{"errors.deadletterqueue.group.enable": new("true")})
 	require.NoError(t, shareconsumer.SetGroupConfig(g.ctx, g.nc, g.name, map[string]string{
 		"share.auto.offset.reset": "earliest", "share.isolation.level": "read_committed", "share.delivery.count.limit": "2",
 		"share.record.lock.duration.ms":     "5000",

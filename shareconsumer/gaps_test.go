@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/shareconsumer"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -126,8 +127,7 @@ func TestCompactedOffsetsAreGaps(t *testing.T) {
 				} {
 					config[name] = &value
 				}
-				_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), 1, -1, config, k.Topic)
-				require.NoError(k, err)
+				testkit.CreateTopic(k, k.raw, k.Topic, 1, -1, config)
 
 				end := int64(0)
 				write := func(r *kgo.Record) {

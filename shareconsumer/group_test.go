@@ -164,8 +164,7 @@ func TestAssignmentLost(t *testing.T) {
 			require.NoError(k, ctx.Err(), "it has not joined")
 			k.idle(c, 2*quickInterval)
 		}
-		_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), partitions, 1, nil, k.Topic)
-		require.NoError(k, err)
+		testkit.CreateTopic(k, k.raw, k.Topic, partitions, 1, nil)
 		k.write("a")
 		k.poll(c, 1)
 		require.Positive(k, lost.Load())

@@ -63,8 +63,7 @@ func (k *kit) config(name, value string) {
 func (k *kit) newTopic() string {
 	k.Helper()
 	name := k.Topic + "-other"
-	_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), 1, -1, nil, name)
-	require.NoError(k, err)
+	testkit.CreateTopic(k, k.raw, name, 1, -1, nil)
 	return name
 }
 

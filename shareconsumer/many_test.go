@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kfake"
 	"github.com/twmb/franz-go/pkg/kgo"
 
@@ -234,8 +233,7 @@ func onCrowdCluster(t *testing.T, b testkit.Backend, faults bool, test func(*kit
 func newCrowd(k *kit, faults bool) *crowd {
 	k.Helper()
 	k.Topic += "-crowd"
-	_, err := kadm.NewClient(k.raw).CreateTopic(k.Ctx(), crowdPartitions, -1, nil, k.Topic)
-	require.NoError(k, err)
+	testkit.CreateTopic(k, k.raw, k.Topic, crowdPartitions, -1, nil)
 	if faults {
 		k.config("share.record.lock.duration.ms", "2000") // the vanished keep their records so long
 		if k.Kafka != nil {

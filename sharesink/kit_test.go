@@ -19,6 +19,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/ktxn/ktxn/internal/kafka/request"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
@@ -181,8 +182,7 @@ func (k *kit) config(name, value string) {
 
 func (k *kit) create(topic string) {
 	k.Helper()
-	_, err := kadm.NewClient(k.raw).CreateTopic(k.ctx(), 1, 1, nil, topic)
-	require.NoError(k, err)
+	testkit.CreateTopic(k, k.raw, topic, 1, 1, nil)
 }
 
 func (k *kit) delete(topic string) {

@@ -28,10 +28,7 @@ func (g *testGroup) deleteTopic() {
 	g.await("the topic is deleted and its offset is dropped", func() bool { return g.topicID() == [16]byte{} && g.offset() == -1 })
 }
 
-func (g *testGroup) recreateTopic() {
-	createTopic(g.t, g.opts, g.topic)
-	g.await("the topic exists", func() bool { return g.topicID() != [16]byte{} })
-}
+func (g *testGroup) recreateTopic() { createTopic(g.t, g.opts, g.topic) }
 
 // offset returns the committed offset, or -1.
 func (g *testGroup) offset() int64 {

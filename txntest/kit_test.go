@@ -8,9 +8,9 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kadm"
 	"github.com/twmb/franz-go/pkg/kgo"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -61,8 +61,7 @@ func createTopic(t *testing.T, opts []kgo.Opt, topic string) {
 	cl, err := kgo.NewClient(opts...)
 	require.NoError(t, err)
 	defer cl.Close()
-	_, err = kadm.NewClient(cl).CreateTopic(t.Context(), 1, -1, nil, topic)
-	require.NoError(t, err)
+	testkit.CreateTopic(t, cl, topic, 1, -1, nil)
 }
 
 var unique atomic.Int64

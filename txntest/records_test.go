@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/kafkatest"
 	"github.com/ktxn/ktxn/txntest"
 )
@@ -38,9 +39,7 @@ func TestTopicRules(t *testing.T) {
 				if name == "Kafka" && !kafkatest.Latest().Has(kafkatest.TimestampLimit) {
 					configs["message.timestamp.difference.max.ms"] = new("3600000")
 				}
-				made, err := kadm.NewClient(cl).CreateTopic(ctxOf(t), 1, 1, configs, topic)
-				require.NoError(t, err)
-				require.NoError(t, made.Err)
+				testkit.CreateTopic(t, cl, topic, 1, 1, configs)
 			}
 			produce := func(r *kgo.Record) error { return cl.ProduceSync(ctxOf(t), r).FirstErr() }
 			key, value := []byte("k"), []byte("v")

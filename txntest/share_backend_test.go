@@ -73,13 +73,13 @@ func onShareBackends(t *testing.T, configs map[string]string, run func(*testing.
 			be := backend.make(t)
 			be.topic = fmt.Sprintf("share-%d-%d", time.Now().UnixNano(), unique.Add(1))
 			be.group = be.topic
-			createTopic(t, be.opts, be.topic)
 			all := map[string]string{
 				"share.auto.offset.reset":       "earliest",
 				"share.record.lock.duration.ms": "60000",
 			}
 			maps.Copy(all, configs)
 			groupConfigs(t, be.opts, be.group, all)
+			createTopic(t, be.opts, be.topic) // A broker that knows the topic also knows the configs, which are older.
 			run(t, be)
 		})
 	}

@@ -99,8 +99,7 @@ func (k *loopKit) committed(topic string) []*kgo.Record {
 
 func (k *loopKit) createTopic(name string, configs map[string]*string) {
 	k.Helper()
-	_, err := k.adm.CreateTopic(k.Ctx(), 1, 1, configs, name)
-	require.NoError(k, err)
+	testkit.CreateTopic(k, k.cl, name, 1, 1, configs)
 }
 
 // letter returns a dead letter for partition 0 of both topics. headers replace its error headers, as

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 
 	"github.com/ktxn/ktxn/internal/sqltext"
+	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/dbtest"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/internal/testkit/readback"
@@ -228,8 +229,7 @@ func (s *shop) createTopic(topic string, partitions int32, configs ...string) {
 	for pair := range slices.Chunk(configs, 2) {
 		byName[pair[0]] = &pair[1]
 	}
-	_, err := s.admin().CreateTopic(s.Context(), partitions, 1, byName, topic)
-	require.NoError(s, err)
+	testkit.CreateTopic(s, s.client(), topic, partitions, 1, byName)
 }
 
 func (s *shop) deleteTopic(topic string) {
