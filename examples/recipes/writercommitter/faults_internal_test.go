@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -15,16 +16,49 @@ import (
 	"github.com/ktxn/ktxn/txntest"
 )
 
-// writeAndCommit runs a writer and a committer on one client, so that a kill hits both.
-func (m manual) writeAndCommit(ctx context.Context, nc *netclient.Client) error {
-	committed := make(chan error)
-	go func() { committed <- runCommitter(ctx, nc, m.db, "committer") }()
-	return errors.Join(runWriter(ctx, nc, m.db, "writer"), <-committed)
+func (m manual) writerService(ctx context.Context, nc *netclient.Client) error {
+	return runWriter(ctx, nc, m.db, "writer")
+}
+
+func (m manual) committerService(ctx context.Context, nc *netclient.Client) error {
+	return runCommitter(ctx, nc, m.db, "committer")
+}
+
+// lateWriterService starts when the committer is idle or stuck.
+func (m manual) lateWriterService(ctx context.Context, nc *netclient.Client) error {
+	synctest.Wait()
+	return m.writerService(ctx, nc)
+}
+
+// together runs a writer and a committer on one client, so that a kill hits both.
+func together(writer, committer bubble.Service) bubble.Service {
+	return func(ctx context.Context, nc *netclient.Client) error {
+		committed := make(chan error)
+		go func() { committed <- committer(ctx, nc) }()
+		return errors.Join(writer(ctx, nc), <-committed)
+	}
+}
+
+// killable takes the context's own error for a shutdown, as main does. A process returns it if it is killed while it
+// starts, such as when it is stuck in the commit of a transaction that the other process has just saved.
+func killable(run bubble.Service) bubble.Service {
+	return func(ctx context.Context, nc *netclient.Client) error {
+		err := run(ctx, nc)
+		if errors.Is(err, ctx.Err()) {
+			return nil
+		}
+		return err
+	}
 }
 
 func TestWriterAndCommitterCommitEachBatchOnce(t *testing.T) {
 	kill := func(key kmsg.Key, action txntest.Action) func(manual) {
-		return func(m manual) { m.KillAt(m.Cut(key, action), m.writeAndCommit) }
+		return func(m manual) {
+			m.KillAt(m.Cut(key, action), together(killable(m.writerService), killable(m.committerService)))
+		}
+	}
+	killLateWriter := func(m manual) {
+		m.KillAt(m.Cut(kmsg.EndTxn, txntest.CutAfter), together(killable(m.lateWriterService), m.committerService))
 	}
 	down := func(key kmsg.Key, d time.Duration) func(manual) {
 		return func(m manual) { outage.Brokers(m.T, m.Cluster, key, d) }
@@ -56,6 +90,7 @@ func TestWriterAndCommitterCommitEachBatchOnce(t *testing.T) {
 		"killed before replace":              afterTimeout(kill(kmsg.Produce, txntest.CutAfter)),
 		"killed before the commit of a copy": afterTimeout(kill(kmsg.EndTxn, txntest.CutBefore)),
 		"killed after the commit of a copy":  afterTimeout(kill(kmsg.EndTxn, txntest.CutAfter)),
+		"killed while the writer starts":     afterTimeout(killLateWriter),
 		"outage in Redo":                     afterTimeout(down(kmsg.Fetch, outage.PastRetries)),
 		"copies time out":                    afterTimeout(downPastTimeout),
 		"replace loses its response":         afterTimeout(manual.loseSaveResponses),
@@ -68,7 +103,8 @@ func TestWriterAndCommitterCommitEachBatchOnce(t *testing.T) {
 					insert(t, m.db, "writer", lines)
 				}
 				disturb(m)
-				require.NoError(t, m.writeAndCommit(e.Within(outage.PastRetries+time.Minute), e.Client))
+				writeAndCommit := together(m.writerService, m.committerService)
+				require.NoError(t, writeAndCommit(e.Within(outage.PastRetries+time.Minute), e.Client))
 				e.RequireCommitted("bills", batches...)
 				require.Empty(t, m.batches("NOT done"))
 			})
