@@ -15,7 +15,7 @@ import (
 )
 
 // CreateTopic creates a topic through cl, and returns when every broker knows the leaders of its partitions.
-// Kafka's controller responds to CreateTopics earlier, so a test that goes on at once may find no topic.
+// Kafka's controller responds to CreateTopics earlier, so a test that continues immediately may find no topic.
 func CreateTopic(tb testing.TB, cl *kgo.Client, name string, partitions int32, replicas int16, configs map[string]*string) {
 	tb.Helper()
 	ctx, cancel := context.WithTimeout(tb.Context(), time.Minute)
