@@ -193,6 +193,19 @@ func TestStartSaysWhyItFailed(t *testing.T) {
 	require.ErrorContains(t, err, "nosuch.Reporter")
 }
 
+// A failed start removes the nodes' logs, so only its error can show them.
+func TestStartThatEndsBeforeTheCoordinatorsShowsTheLog(t *testing.T) {
+	t.Parallel()
+	c := kafkatest.Own(t, kafkatest.Latest())
+	require.NoError(t, c.AwaitCoordinators(bounded(t)))
+
+	ended, cancel := context.WithCancel(t.Context())
+	cancel()
+	err := c.AwaitCoordinators(ended)
+	require.ErrorIs(t, err, context.Canceled)
+	require.ErrorContains(t, err, "node 1 logged:")
+}
+
 func TestStartWithoutTools(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	_, err := kafkatest.Start(t.Context(), kafkatest.Latest())

@@ -18,6 +18,9 @@ func (c *Cluster) Console(ctx context.Context, topic string, want int, waits ...
 	return c.console(ctx, topic, want, waits...)
 }
 
+// AwaitCoordinators is the last step of Start.
+func (c *Cluster) AwaitCoordinators(ctx context.Context) error { return c.awaitCoordinators(ctx) }
+
 // Pid is the process of a node.
 func (c *Cluster) Pid(id int) int { return c.nodes[id-1].process.Pid }
 

@@ -102,8 +102,19 @@ func (c *Cluster) ready(ctx context.Context, p peer) error {
 
 // awaitCoordinators has Kafka create its internal topics, and waits for coordinators.
 // Otherwise the first test would wait for that, or fail: Kafka cannot create those topics
-// after one of the nodes was killed.
+// after one of the nodes was killed. An error includes the end of each node's log.
 func (c *Cluster) awaitCoordinators(ctx context.Context) error {
+	err := c.findEachKindOfCoordinator(ctx)
+	if err == nil {
+		return nil
+	}
+	for _, n := range c.nodes {
+		err = errors.Join(err, errors.New(n.logTail(30)))
+	}
+	return err
+}
+
+func (c *Cluster) findEachKindOfCoordinator(ctx context.Context) error {
 	keys := map[int8]string{0: "group", 1: "id"}
 	err := c.anyNode(ctx, func(ctx context.Context, p peer) error {
 		finalized, err := p.finalized(ctx)
