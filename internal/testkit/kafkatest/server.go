@@ -184,7 +184,7 @@ func (l *leased) get(ctx context.Context, spec Spec) (*Cluster, error) {
 	if l.cluster != nil {
 		return l.cluster, nil
 	}
-	c, err := Start(ctx, spec)
+	c, err := startShared(ctx, spec)
 	if err != nil {
 		return nil, err
 	}

@@ -120,6 +120,22 @@ func (s *Suite) Run() int {
 	return s.m.Run()
 }
 
+// longSessions has the settings with which a node stays in its cluster through a minute of silence.
+const longSessions = "broker.session.timeout.ms=60000\nzookeeper.session.timeout.ms=60000\n"
+
+// startShared starts a cluster whose nodes no test kills or stops. Such a node is silent only if the
+// machine is busy, and fencing it would fail every test that creates a topic meanwhile.
+func startShared(ctx context.Context, spec Spec) (*Cluster, error) {
+	withLongSessions := spec
+	withLongSessions.Overrides = longSessions + spec.Overrides
+	c, err := Start(ctx, withLongSessions)
+	if err != nil {
+		return nil, err
+	}
+	c.spec = spec
+	return c, nil
+}
+
 // sharedClusters has the clusters that Shared returns.
 type sharedClusters struct {
 	mu     sync.Mutex // guards bySpec
@@ -150,7 +166,7 @@ func (s *sharedClusters) get(ctx context.Context, spec Spec) (*Cluster, error) {
 			sc.cluster, sc.release, sc.err = lease(ctx, addr, spec)
 			return
 		}
-		if sc.cluster, sc.err = Start(ctx, spec); sc.err == nil {
+		if sc.cluster, sc.err = startShared(ctx, spec); sc.err == nil {
 			sc.cluster.shared, sc.release = true, sc.cluster.end
 		}
 	})

@@ -23,7 +23,8 @@ func (c *Cluster) startZooKeeper(ctx context.Context, port int) error {
 	p.set("clientPortAddress", "127.0.0.1")
 	p.set("clientPort", strconv.Itoa(port))
 	p.set("admin.enableServer", false)
-	p.set("tickTime", 500) // sessions expire at a tick, and may last from 2 to 20
+	p.set("tickTime", 500) // sessions expire at a tick, and last at least two
+	p.set("maxSessionTimeout", 60000)
 	p.set("forceSync", "no")
 	config := filepath.Join(c.dir, "zookeeper.properties")
 	if err := os.WriteFile(config, []byte(p.String()), 0o600); err != nil {
