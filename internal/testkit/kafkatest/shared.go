@@ -166,7 +166,8 @@ func (s *sharedClusters) get(ctx context.Context, spec Spec) (*Cluster, error) {
 			sc.cluster, sc.release, sc.err = lease(ctx, addr, spec)
 			return
 		}
-		if sc.cluster, sc.err = startShared(ctx, spec); sc.err == nil {
+		sc.cluster, sc.err = startShared(ctx, spec)
+		if sc.err == nil {
 			sc.cluster.shared, sc.release = true, sc.cluster.end
 		}
 	})
