@@ -115,6 +115,16 @@ func (q *quota) throttled(now time.Time, throttle, lock time.Duration) {
 	q.growsAt = q.notBefore.Add(min(lock, maxRedeliveryWait))
 }
 
+// quotaAllowsAt returns the earliest time of the node's next fetch. It includes the pauses of the client's other
+// consumers. Otherwise each would be throttled in turn, and cost the same records another delivery. mu is held.
+func (n *node) quotaAllowsAt() time.Time {
+	pauseEnd := n.clientPause.End()
+	if pauseEnd.After(n.quota.notBefore) {
+		return pauseEnd
+	}
+	return n.quota.notBefore
+}
+
 // trackQuota passes a successful ShareFetch response to the node's quota. A throttled one may still
 // list partitions, with the results of their acknowledgements. mu is held.
 func (f *flight) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
@@ -141,6 +151,7 @@ func (f *flight) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
 	} else {
 		n.quota.throttled(now, throttle, lock)
 	}
+	n.clientPause.Extend(n.quota.notBefore)
 	pr.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota, so fetching slows down; the group redelivers its records when their locks expire, "+unlessFinished,
 		"group", pr.group, "broker", n.id, "pause", n.quota.notBefore.Sub(now), "bytes_per_second", int64(n.quota.rate))
 }

@@ -89,3 +89,33 @@ func TestShareGroupNeedsItsOwnFetchQuota(t *testing.T) {
 		})
 	}
 }
+
+func TestThrottlePausesOnlyTheConsumersOfThatClient(t *testing.T) {
+	t.Parallel()
+	for name, isSameClient := range map[string]bool{"same client": true, "another client": false} {
+		t.Run(name, func(t *testing.T) {
+			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
+				const orders = 40 // 40 seconds of the quota
+				for range orders {
+					writeBatchOf(e, "orders", 50_000)
+				}
+				began := time.Now()
+				nc := limitedClient(e, "notifier")
+				require.Less(t, countShared(e, nc, 2*time.Second), orders)
+
+				if !isSameClient {
+					nc = limitedClient(e, "auditor")
+				}
+				e.StartAtEarliest("audit")
+				auditor, err := shareconsumer.New(nc, "audit", shareconsumer.Topics("orders"))
+				require.NoError(t, err)
+				defer auditor.Close(t.Context())
+				batch, err := auditor.Poll(e.Within(time.Minute), 1)
+				require.NoError(t, err)
+				require.Len(t, batch.Records, 1)
+				hasWaited := time.Since(began) >= 11*time.Second
+				require.Equal(t, isSameClient, hasWaited)
+			}, txntest.NumBrokers(1)) // each broker enforces the quota separately
+		})
+	}
+}

@@ -29,6 +29,23 @@ func (k *kit) producePadded(n int) {
 	require.NoError(k, cl.ProduceSync(k.Context(), recs...).FirstErr())
 }
 
+// finishUnderQuota runs a loop on a backlog that exceeds its quota, and requires an output for each record.
+func (k *kit) finishUnderQuota(rate, members int, lock string) *process {
+	k.Helper()
+	k.config(map[string]string{"share.record.lock.duration.ms": lock})
+	k.producePadded(rate / 25) // 40 seconds' worth
+	k.embedded.SetFetchQuota("limited", rate)
+	p := k.process()
+	p.nc = k.client(kgo.ClientID("limited"), kgo.WithLogger(&p.log))
+	p.run(k.source(), k.mirror, txnloop.Members(members), txnloop.DeadLetters(k.letters))
+	for began := time.Now(); p.Stats().Records < int64(k.sent); k.pass(time.Second) {
+		require.Less(k, time.Since(began), 10*time.Minute, "records are missing")
+	}
+	k.finished()
+	require.NotEmpty(k, p.said("exceeded the client's quota"))
+	return p
+}
+
 func TestFetchQuotaDropsNoRecords(t *testing.T) {
 	for name, tt := range map[string]struct {
 		rate, members int
@@ -41,21 +58,20 @@ func TestFetchQuotaDropsNoRecords(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			on(t, []setup{withClaims}, 2, func(k *kit) {
-				k.config(map[string]string{"share.record.lock.duration.ms": tt.lock})
-				k.producePadded(tt.rate / 25) // 40 seconds' worth
-				k.embedded.SetFetchQuota("limited", tt.rate)
-				p := k.process()
-				p.nc = k.client(kgo.ClientID("limited"), kgo.WithLogger(&p.log))
-				p.run(k.source(), k.mirror, txnloop.Members(tt.members), txnloop.DeadLetters(k.letters))
-				for began := time.Now(); p.Stats().Records < int64(k.sent); k.pass(time.Second) {
-					require.Less(k, time.Since(began), 10*time.Minute, "records are missing")
-				}
-				k.finished()
-				require.NotEmpty(k, p.said("exceeded the client's quota"))
+				p := k.finishUnderQuota(tt.rate, tt.members, tt.lock)
 				require.Empty(k, p.said("loop failure"))
 			})
 		})
 	}
+}
+
+// If each member were throttled in turn, the oldest records would use up their deliveries.
+// So many members also delay their reads of the claim log, and the loop may report a slow commit.
+func TestFetchQuotaDropsNoRecordsWithMoreMembersThanDeliveries(t *testing.T) {
+	on(t, []setup{withClaims}, 2, func(k *kit) {
+		p := k.finishUnderQuota(60_000, 12, "1000")
+		require.Zero(k, p.Stats().DeadLetters)
+	})
 }
 
 // Three members share a partition that gets one transaction of ten orders per second.
