@@ -13,9 +13,9 @@ var (
 	NewDataDir  = newDataDir
 )
 
-// Console is ConsoleConsume with waits of the test's own.
-func (c *Cluster) Console(ctx context.Context, topic string, want int, waits ...time.Duration) ([]string, error) {
-	return c.console(ctx, topic, want, waits...)
+// HastyConsole is ConsoleConsume with a first run that ends before any record can arrive.
+func (c *Cluster) HastyConsole(ctx context.Context, topic string, want int) ([]string, error) {
+	return c.console(ctx, topic, want, time.Millisecond, patientWait)
 }
 
 // AwaitCoordinators is the last step of Start.

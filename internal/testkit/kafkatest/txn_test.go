@@ -2,7 +2,6 @@ package kafkatest_test
 
 import (
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kerr"
@@ -42,7 +41,7 @@ func TestDescribeTxnAndConsoleConsume(t *testing.T) {
 	console, err := kafkatest.ConsoleConsume(ctx, c, topic)
 	require.NoError(t, err)
 	require.Equal(t, want, console)
-	console, err = c.Console(ctx, topic, len(want), time.Millisecond, 5*time.Second)
+	console, err = c.HastyConsole(ctx, topic, len(want))
 	require.NoError(t, err)
 	require.Equal(t, want, console, "a consumer that times out early is run again")
 }
