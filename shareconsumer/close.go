@@ -146,6 +146,7 @@ func (pr *protocol) closeConnections() {
 		pr.txns.closeWhenSettled()
 	}
 	pr.mu.Unlock()
+	pr.leaveQuotas()
 	if !needed {
 		pr.closeLane()
 	}

@@ -87,7 +87,7 @@ func (pr *protocol) node(id int32) *node {
 	n := pr.nodes[id]
 	if n == nil {
 		n = &node{proto: pr, id: id, partitions: make(map[partitionKey]*sharePartition), session: newShareSession()}
-		n.clientPause = pr.tc.FetchPause(id)
+		n.quota = pr.quotaAt(id)
 		pr.nodes[id] = n
 	}
 	return n

@@ -2,13 +2,14 @@ package shareconsumer
 
 import (
 	"math"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// quota keeps the fetches from one broker below the client's quota. The broker acquires the records
+// quota keeps a group's fetches from one broker below the client's quota. The broker acquires the records
 // of a fetch before it checks the quota. If that is exceeded, it returns none, but they stay locked
 // and their delivery count has increased. Waiting for the throttle time is not enough:
 //
@@ -19,21 +20,29 @@ import (
 //
 // A throttled fetch therefore stops fetching for a whole quota window. Small fetches then continue at
 // a rate below the one that the broker has served. That rate stays until the records are redelivered,
-// and then grows, since the quota may have been raised. protocol.mu guards a quota.
+// and then grows, since the quota may have been raised. The members take turns at that rate.
 //
 // The consumer can neither release nor read the records of a throttled fetch, because the response does
 // not name them. Nor can it test the quota with an empty fetch, since throttled bytes are not counted.
 type quota struct {
-	served    [quotaSamples]servedBytes // the bytes fetched in each recent second, as a ring
-	rate      float64                   // bytes per second at growsAt; 0 if there is no limit
-	growsAt   time.Time                 // when the rate begins to grow; zero if no fetch was ever throttled
-	doubling  time.Duration             // how long the rate takes to double
-	notBefore time.Time                 // earliest time of the next fetch
-	records   int64                     // how many records the broker has returned in all
+	mu          sync.Mutex                // guards the fields below; no other mutex is locked while it is held
+	served      [quotaSamples]servedBytes // the bytes fetched in each recent second, as a ring
+	rate        float64                   // bytes per second at growsAt; 0 if there is no limit
+	growsAt     time.Time                 // when the rate begins to grow; zero if no fetch was ever throttled
+	doubling    time.Duration             // how long the rate takes to double
+	notBefore   time.Time                 // earliest time of the next fetch; it never moves back
+	throttledAt time.Time                 // when the last pause began
+	records     int64                     // how many records the broker has returned in all
 }
 
 // servedBytes is how many bytes the broker returned in one second of Unix time.
 type servedBytes struct{ second, bytes int64 }
+
+// lastFetch is what one member's last fetch from a broker returned. Its next one is expected to return as much.
+type lastFetch struct {
+	isKnown bool // false before the first response, and after a throttled one
+	bytes   int64
+}
 
 const (
 	// quotaSamples and quotaWindow are Kafka's defaults.
@@ -53,7 +62,7 @@ const (
 	maxRedeliveryWait = time.Minute
 )
 
-// limit returns the bytes per second that may be fetched. ok is false if there is no limit.
+// limit returns the bytes per second that may be fetched. ok is false if there is no limit. mu is held.
 func (q *quota) limit(now time.Time) (rate float64, ok bool) {
 	if q.rate == 0 {
 		return 0, false
@@ -65,15 +74,47 @@ func (q *quota) limit(now time.Time) (rate float64, ok bool) {
 
 // maxBytes lowers the size of a fetch to one second's worth. A broker returns at least one batch.
 func (q *quota) maxBytes(now time.Time, configured int32) int32 {
+	q.mu.Lock()
+	defer q.mu.Unlock()
 	if rate, ok := q.limit(now); ok {
 		return min(configured, int32(rate))
 	}
 	return configured
 }
 
-// fetched counts the bytes of a fetch. If there is a limit, it delays the next fetch for as long as
+// allowsAt returns the earliest time of the next fetch.
+func (q *quota) allowsAt() time.Time {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.notBefore
+}
+
+// takeTurn reports whether a member may fetch now. If there is a limit, the other members then wait for as long
+// as the expected bytes take. Otherwise all would fetch at once, before the first response delays them.
+func (q *quota) takeTurn(now time.Time, last lastFetch) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if now.Before(q.notBefore) {
+		return false
+	}
+	rate, isLimited := q.limit(now)
+	if !isLimited {
+		return true
+	}
+	turn := time.Second // see maxBytes
+	if last.isKnown {
+		turn = min(turn, timeFor(last.bytes, rate))
+	}
+	q.delayUntil(now.Add(turn))
+	return true
+}
+
+// fetched counts the bytes and records of a fetch. If there is a limit, it delays the next fetch for as long as
 // those bytes take at the current rate.
-func (q *quota) fetched(now time.Time, bytes int64) {
+func (q *quota) fetched(now time.Time, bytes, records int64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.records += records
 	second := now.Unix()
 	sample := &q.served[second%quotaSamples]
 	if sample.second != second {
@@ -81,24 +122,53 @@ func (q *quota) fetched(now time.Time, bytes int64) {
 	}
 	sample.bytes += bytes
 	if rate, ok := q.limit(now); ok {
-		q.notBefore = now.Add(min(quotaWindow, time.Duration(float64(bytes)/rate*float64(time.Second))))
+		q.delayUntil(now.Add(timeFor(bytes, rate)))
 	}
+}
+
+// timeFor returns how long bytes take at a rate. The broker counts them for at most one window.
+func timeFor(bytes int64, rate float64) time.Duration {
+	return min(quotaWindow, time.Duration(float64(bytes)/rate*float64(time.Second)))
+}
+
+// delayUntil allows no fetch before t. mu is held.
+func (q *quota) delayUntil(t time.Time) {
+	if t.After(q.notBefore) {
+		q.notBefore = t
+	}
+}
+
+// throttledFetch is a fetch that exceeded the quota.
+type throttledFetch struct {
+	sentAt     time.Time
+	maxRecords int32
+	throttle   time.Duration // how long the broker tells the client to wait
+	lock       time.Duration // the group's lock duration
+}
+
+// throttled stops the fetches until the quota's window is empty, and lowers their rate. It returns the pause and the rate.
+func (q *quota) throttled(now time.Time, f throttledFetch) (pause time.Duration, rate float64) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	wasSentBeforePause := !f.sentAt.After(q.throttledAt) // another member has reported the same excess
+	keepsRate := wasSentBeforePause || q.isFirstOvershoot(f.maxRecords)
+	q.throttledAt = now
+	q.delayUntil(now.Add(max(f.throttle, quotaWindow)))
+	if !keepsRate {
+		q.lowerRate(now, f.lock)
+	}
+	return q.notBefore.Sub(now), q.rate
 }
 
 // isFirstOvershoot reports whether the first throttled fetch, of that many records, was much larger than all before it. A
 // member's fetches start small, so the served rate then says nothing about the quota. After a pause, the broker cuts the
-// same fetch to what the quota allows, which does.
+// same fetch to what the quota allows, which does. mu is held.
 func (q *quota) isFirstOvershoot(records int32) bool {
 	return q.notBefore.IsZero() && q.records > 0 && int64(records) > 2*q.records
 }
 
-// pause stops the fetches until the quota's window is empty.
-func (q *quota) pause(now time.Time, throttle time.Duration) {
-	q.notBefore = now.Add(max(throttle, quotaWindow))
-}
-
-// throttled pauses the fetches and lowers their rate. lock is the group's lock duration.
-func (q *quota) throttled(now time.Time, throttle, lock time.Duration) {
+// lowerRate sets the rate below the one that the broker has served. mu is held.
+func (q *quota) lowerRate(now time.Time, lock time.Duration) {
 	var bytes int64
 	for _, sample := range q.served {
 		if now.Unix()-sample.second < quotaSamples {
@@ -111,22 +181,11 @@ func (q *quota) throttled(now time.Time, throttle, lock time.Duration) {
 		q.doubling = fastDoubling
 	}
 	q.rate = max(q.rate, minRate)
-	q.pause(now, throttle)
 	q.growsAt = q.notBefore.Add(min(lock, maxRedeliveryWait))
 }
 
-// quotaAllowsAt returns the earliest time of the node's next fetch. It includes the pauses of the client's other
-// consumers. Otherwise each would be throttled in turn, and cost the same records another delivery. mu is held.
-func (n *node) quotaAllowsAt() time.Time {
-	pauseEnd := n.clientPause.End()
-	if pauseEnd.After(n.quota.notBefore) {
-		return pauseEnd
-	}
-	return n.quota.notBefore
-}
-
 // trackQuota passes a successful ShareFetch response to the node's quota. A throttled one may still
-// list partitions, with the results of their acknowledgements. mu is held.
+// list partitions, with the results of their acknowledgements. protocol.mu is held.
 func (f *flight) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
 	n := f.n
 	var bytes int64
@@ -138,20 +197,21 @@ func (f *flight) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
 	pr := n.proto
 	now := pr.now()
 	wasThrottled := resp.ThrottleMillis > 0 && bytes == 0
+	n.lastFetch = lastFetch{isKnown: !wasThrottled, bytes: bytes}
 	if !wasThrottled {
-		n.quota.fetched(now, bytes)
+		var records int64
 		for _, got := range f.decoded {
-			n.quota.records += int64(len(got.recs))
+			records += int64(len(got.recs))
 		}
+		n.quota.fetched(now, bytes, records)
 		return
 	}
-	throttle := time.Duration(resp.ThrottleMillis) * time.Millisecond
-	if n.quota.isFirstOvershoot(f.req.(*kmsg.ShareFetchRequest).MaxRecords) {
-		n.quota.pause(now, throttle)
-	} else {
-		n.quota.throttled(now, throttle, lock)
-	}
-	n.clientPause.Extend(n.quota.notBefore)
-	pr.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota, so fetching slows down; the group redelivers its records when their locks expire, "+unlessFinished,
-		"group", pr.group, "broker", n.id, "pause", n.quota.notBefore.Sub(now), "bytes_per_second", int64(n.quota.rate))
+	pause, rate := n.quota.throttled(now, throttledFetch{
+		sentAt:     f.startedAt,
+		maxRecords: f.req.(*kmsg.ShareFetchRequest).MaxRecords,
+		throttle:   time.Duration(resp.ThrottleMillis) * time.Millisecond,
+		lock:       lock,
+	})
+	pr.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota, so its members of the group slow down; the group redelivers the fetch's records when their locks expire, "+unlessFinished,
+		"group", pr.group, "broker", n.id, "pause", pause, "bytes_per_second", int64(rate))
 }

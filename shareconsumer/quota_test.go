@@ -90,31 +90,43 @@ func TestShareGroupNeedsItsOwnFetchQuota(t *testing.T) {
 	}
 }
 
-func TestThrottlePausesOnlyTheConsumersOfThatClient(t *testing.T) {
+func TestThrottlePausesOnlyThatClientsMembersOfTheGroup(t *testing.T) {
 	t.Parallel()
-	for name, isSameClient := range map[string]bool{"same client": true, "another client": false} {
+	for name, tt := range map[string]struct {
+		isSameClient bool
+		group        string
+		isPaused     bool
+	}{
+		"same client and group": {true, "notifications", true},
+		"another group":         {true, "audit", false},
+		"another client":        {false, "notifications", false},
+	} {
 		t.Run(name, func(t *testing.T) {
 			bubble.Run(t, func(t *testing.T, e *bubble.Env) {
-				const orders = 40 // 40 seconds of the quota
-				for range orders {
-					writeBatchOf(e, "orders", 50_000)
-				}
-				began := time.Now()
+				writeBatchOf(e, "orders", 600_000) // every fetch of it is throttled, and uses none of the quota
+				writeBatchOf(e, "payments", 100)
 				nc := limitedClient(e, "notifier")
-				require.Less(t, countShared(e, nc, 2*time.Second), orders)
+				e.StartAtEarliest("notifications")
+				first, err := shareconsumer.New(nc, "notifications", shareconsumer.Topics("orders"))
+				require.NoError(t, err)
+				defer first.Close(t.Context())
+				_, err = first.Poll(e.Within(2*time.Second), 1)
+				require.ErrorContains(t, err, "has exceeded the client's quota")
 
-				if !isSameClient {
+				if !tt.isSameClient {
 					nc = limitedClient(e, "auditor")
 				}
 				e.StartAtEarliest("audit")
-				auditor, err := shareconsumer.New(nc, "audit", shareconsumer.Topics("orders"))
+				second, err := shareconsumer.New(nc, tt.group, shareconsumer.Topics("payments"))
 				require.NoError(t, err)
-				defer auditor.Close(t.Context())
-				batch, err := auditor.Poll(e.Within(time.Minute), 1)
+				defer second.Close(t.Context())
+				_, err = second.Poll(e.Within(7*time.Second), 1)
+				if tt.isPaused {
+					require.ErrorIs(t, err, context.DeadlineExceeded)
+					require.ErrorContains(t, err, "has exceeded the client's quota")
+					_, err = second.Poll(e.Within(3*time.Second), 1)
+				}
 				require.NoError(t, err)
-				require.Len(t, batch.Records, 1)
-				hasWaited := time.Since(began) >= 11*time.Second
-				require.Equal(t, isSameClient, hasWaited)
 			}, txntest.NumBrokers(1)) // each broker enforces the quota separately
 		})
 	}

@@ -68,10 +68,14 @@ func TestFetchQuotaDropsNoRecords(t *testing.T) {
 // If each member were throttled in turn, the oldest records would use up their deliveries.
 // So many members also delay their reads of the claim log, and the loop may report a slow commit.
 func TestFetchQuotaDropsNoRecordsWithMoreMembersThanDeliveries(t *testing.T) {
-	on(t, []setup{withClaims}, 2, func(k *kit) {
-		p := k.finishUnderQuota(60_000, 12, "1000")
-		require.Zero(k, p.Stats().DeadLetters)
-	})
+	for _, lock := range []string{"1000", "15000"} {
+		t.Run(lock, func(t *testing.T) {
+			on(t, []setup{withClaims}, 2, func(k *kit) {
+				p := k.finishUnderQuota(60_000, 32, lock)
+				require.Zero(k, p.Stats().DeadLetters)
+			})
+		})
+	}
 }
 
 // Three members share a partition that gets one transaction of ten orders per second.
