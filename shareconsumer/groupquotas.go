@@ -7,7 +7,7 @@ import (
 	"github.com/ktxn/ktxn/internal/kafka/transport"
 )
 
-// groupQuotas holds the quotas of a netclient's share groups. Its members of one group have the same user and client ID,
+// groupQuotas holds the quotas of a netclient's share groups. A group's members on one netclient have the same user and client ID,
 // and so share a quota at each broker. With one each, they would be throttled in turn, and each would cost the same records
 // a delivery. Other groups count their own deliveries, so one group's throttle does not slow them.
 type groupQuotas struct {
@@ -28,7 +28,7 @@ func groupQuotasOf(tc *transport.Client) *groupQuotas {
 }
 
 // join counts a member of the group. quotaAt returns the group's quota at a broker. The group's quotas are
-// forgotten when every member has called leave. A second call does nothing.
+// forgotten when every member has called leave. Calling leave again does nothing.
 func (g *groupQuotas) join(group string) (quotaAt func(broker int32) *quota, leave func()) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

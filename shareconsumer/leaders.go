@@ -88,6 +88,7 @@ func (pr *protocol) node(id int32) *node {
 	if n == nil {
 		n = &node{proto: pr, id: id, partitions: make(map[partitionKey]*sharePartition), session: newShareSession()}
 		n.quota = pr.quotaAt(id)
+		n.turn = &turn{expected: unknownBytes}
 		pr.nodes[id] = n
 	}
 	return n

@@ -25,24 +25,21 @@ import (
 // The consumer can neither release nor read the records of a throttled fetch, because the response does
 // not name them. Nor can it test the quota with an empty fetch, since throttled bytes are not counted.
 type quota struct {
-	mu          sync.Mutex                // guards the fields below; no other mutex is locked while it is held
-	served      [quotaSamples]servedBytes // the bytes fetched in each recent second, as a ring
-	rate        float64                   // bytes per second at growsAt; 0 if there is no limit
-	growsAt     time.Time                 // when the rate begins to grow; zero if no fetch was ever throttled
-	doubling    time.Duration             // how long the rate takes to double
-	notBefore   time.Time                 // earliest time of the next fetch; it never moves back
-	throttledAt time.Time                 // when the last pause began
-	records     int64                     // how many records the broker has returned in all
+	mu sync.Mutex // guards the fields below; no other mutex is locked while it is held
+
+	served  [quotaSamples]servedBytes // the bytes fetched in each recent second, as a ring
+	records int64                     // how many records the broker has returned in all
+
+	throttledAt time.Time // when a fetch was last throttled; zero if none was
+	windowBytes int64     // how many bytes the broker served in the window that set the rate
+	growsAt     time.Time // when the rate begins to grow; zero if there has been no limit
+	isGuess     bool      // the first fetch was throttled, so the rate says nothing about the quota
+
+	turns turns
 }
 
 // servedBytes is how many bytes the broker returned in one second of Unix time.
 type servedBytes struct{ second, bytes int64 }
-
-// lastFetch is what one member's last fetch from a broker returned. Its next one is expected to return as much.
-type lastFetch struct {
-	isKnown bool // false before the first response, and after a throttled one
-	bytes   int64
-}
 
 const (
 	// quotaSamples and quotaWindow are Kafka's defaults.
@@ -64,11 +61,16 @@ const (
 
 // limit returns the bytes per second that may be fetched. ok is false if there is no limit. mu is held.
 func (q *quota) limit(now time.Time) (rate float64, ok bool) {
-	if q.rate == 0 {
+	if q.growsAt.IsZero() {
 		return 0, false
 	}
-	doublings := max(0, now.Sub(q.growsAt).Seconds()) / q.doubling.Seconds()
-	rate = q.rate * math.Exp2(doublings)
+	doubling := slowDoubling
+	if q.isGuess {
+		doubling = fastDoubling
+	}
+	doublings := max(0, now.Sub(q.growsAt).Seconds()) / doubling.Seconds()
+	rate = max(minRate, quotaShare*float64(q.windowBytes)/quotaWindow.Seconds())
+	rate *= math.Exp2(doublings)
 	return rate, rate < maxRate
 }
 
@@ -82,61 +84,68 @@ func (q *quota) maxBytes(now time.Time, configured int32) int32 {
 	return configured
 }
 
-// allowsAt returns the earliest time of the next fetch.
+// allowsAt returns when a member that must wait should ask again.
 func (q *quota) allowsAt() time.Time {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return q.notBefore
+	return q.turns.notBefore
 }
 
-// takeTurn reports whether a member may fetch now. If there is a limit, the other members then wait for as long
-// as the expected bytes take. Otherwise all would fetch at once, before the first response delays them.
-func (q *quota) takeTurn(now time.Time, last lastFetch) bool {
+// allows reports whether a member may fetch now. If there is a limit, it asks for a turn, unless the member has one.
+func (q *quota) allows(now time.Time, t *turn) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if now.Before(q.notBefore) {
-		return false
-	}
 	rate, isLimited := q.limit(now)
 	if !isLimited {
-		return true
+		return !now.Before(q.turns.notBefore)
 	}
-	turn := time.Second // see maxBytes
-	if last.isKnown {
-		turn = min(turn, timeFor(last.bytes, rate))
+	if !q.isGranted(t) {
+		q.turns.ask(now, t, rate)
 	}
-	q.delayUntil(now.Add(turn))
-	return true
+	return q.isGranted(t)
 }
 
-// fetched counts the bytes and records of a fetch. If there is a limit, it delays the next fetch for as long as
-// those bytes take at the current rate.
-func (q *quota) fetched(now time.Time, bytes, records int64) {
+// isGranted reports whether the member has a turn. A throttled fetch revokes all turns. mu is held.
+func (q *quota) isGranted(t *turn) bool { return t.grantedAt.After(q.throttledAt) }
+
+// fetching uses up a member's turn. If the fetch fails, the next one is expected to return nothing too.
+func (q *quota) fetching(t *turn) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.records += records
+	t.grantedAt = time.Time{}
+	t.expected = 0
+}
+
+// servedFetch is a fetch that the quota allowed.
+type servedFetch struct {
+	sentAt         time.Time
+	bytes, records int64
+}
+
+// fetched counts a member's fetch. If there is a limit, it delays the next turn for as long as the
+// fetch's bytes take at the current rate.
+func (q *quota) fetched(now time.Time, t *turn, f servedFetch) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	t.expected = f.bytes
+	q.records += f.records
 	second := now.Unix()
 	sample := &q.served[second%quotaSamples]
 	if sample.second != second {
 		*sample = servedBytes{second: second}
 	}
-	sample.bytes += bytes
+	sample.bytes += f.bytes
+	if f.bytes > 0 && q.precedesPause(f.sentAt) { // a throttled response is empty, and so can overtake this one
+		q.windowBytes += f.bytes
+		q.isGuess = false
+	}
 	if rate, ok := q.limit(now); ok {
-		q.delayUntil(now.Add(timeFor(bytes, rate)))
+		q.turns.charge(now, t, timeFor(f.bytes, rate))
 	}
 }
 
-// timeFor returns how long bytes take at a rate. The broker counts them for at most one window.
-func timeFor(bytes int64, rate float64) time.Duration {
-	return min(quotaWindow, time.Duration(float64(bytes)/rate*float64(time.Second)))
-}
-
-// delayUntil allows no fetch before t. mu is held.
-func (q *quota) delayUntil(t time.Time) {
-	if t.After(q.notBefore) {
-		q.notBefore = t
-	}
-}
+// precedesPause reports whether a fetch was sent before the last pause began. mu is held.
+func (q *quota) precedesPause(sentAt time.Time) bool { return !sentAt.After(q.throttledAt) }
 
 // throttledFetch is a fetch that exceeded the quota.
 type throttledFetch struct {
@@ -146,72 +155,67 @@ type throttledFetch struct {
 	lock       time.Duration // the group's lock duration
 }
 
-// throttled stops the fetches until the quota's window is empty, and lowers their rate. It returns the pause and the rate.
-func (q *quota) throttled(now time.Time, f throttledFetch) (pause time.Duration, rate float64) {
+// throttled stops the fetches until the quota's window is empty. It lowers their rate if the fetch says something new
+// about the quota. It returns the pause and the rate, which is 0 without a limit.
+func (q *quota) throttled(now time.Time, t *turn, f throttledFetch) (pause time.Duration, rate float64) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	wasSentBeforePause := !f.sentAt.After(q.throttledAt) // another member has reported the same excess
-	keepsRate := wasSentBeforePause || q.isFirstOvershoot(f.maxRecords)
+	t.expected = unknownBytes
+	keepsRate := q.precedesPause(f.sentAt) || q.isFirstOvershoot(f.maxRecords)
 	q.throttledAt = now
-	q.delayUntil(now.Add(max(f.throttle, quotaWindow)))
+	q.turns.delayUntil(now.Add(max(f.throttle, quotaWindow)))
 	if !keepsRate {
 		q.lowerRate(now, f.lock)
 	}
-	return q.notBefore.Sub(now), q.rate
+	rate, _ = q.limit(now)
+	return q.turns.notBefore.Sub(now), rate
 }
 
 // isFirstOvershoot reports whether the first throttled fetch, of that many records, was much larger than all before it. A
 // member's fetches start small, so the served rate then says nothing about the quota. After a pause, the broker cuts the
 // same fetch to what the quota allows, which does. mu is held.
 func (q *quota) isFirstOvershoot(records int32) bool {
-	return q.notBefore.IsZero() && q.records > 0 && int64(records) > 2*q.records
+	return q.throttledAt.IsZero() && q.records > 0 && int64(records) > 2*q.records
 }
 
 // lowerRate sets the rate below the one that the broker has served. mu is held.
 func (q *quota) lowerRate(now time.Time, lock time.Duration) {
-	var bytes int64
+	q.windowBytes = 0
 	for _, sample := range q.served {
 		if now.Unix()-sample.second < quotaSamples {
-			bytes += sample.bytes
+			q.windowBytes += sample.bytes
 		}
 	}
-	q.rate = quotaShare * float64(bytes) / quotaWindow.Seconds()
-	q.doubling = slowDoubling
-	if bytes == 0 && q.growsAt.IsZero() {
-		q.doubling = fastDoubling
-	}
-	q.rate = max(q.rate, minRate)
-	q.growsAt = q.notBefore.Add(min(lock, maxRedeliveryWait))
+	q.isGuess = q.windowBytes == 0 && q.growsAt.IsZero()
+	q.growsAt = q.turns.notBefore.Add(min(lock, maxRedeliveryWait))
 }
 
 // trackQuota passes a successful ShareFetch response to the node's quota. A throttled one may still
 // list partitions, with the results of their acknowledgements. protocol.mu is held.
 func (f *flight) trackQuota(resp *kmsg.ShareFetchResponse, lock time.Duration) {
 	n := f.n
-	var bytes int64
+	served := servedFetch{sentAt: f.startedAt}
 	for _, rt := range resp.Topics {
 		for i := range rt.Partitions {
-			bytes += int64(len(rt.Partitions[i].Records))
+			served.bytes += int64(len(rt.Partitions[i].Records))
 		}
 	}
 	pr := n.proto
 	now := pr.now()
-	wasThrottled := resp.ThrottleMillis > 0 && bytes == 0
-	n.lastFetch = lastFetch{isKnown: !wasThrottled, bytes: bytes}
+	wasThrottled := resp.ThrottleMillis > 0 && served.bytes == 0
 	if !wasThrottled {
-		var records int64
 		for _, got := range f.decoded {
-			records += int64(len(got.recs))
+			served.records += int64(len(got.recs))
 		}
-		n.quota.fetched(now, bytes, records)
+		n.quota.fetched(now, n.turn, served)
 		return
 	}
-	pause, rate := n.quota.throttled(now, throttledFetch{
+	pause, rate := n.quota.throttled(now, n.turn, throttledFetch{
 		sentAt:     f.startedAt,
 		maxRecords: f.req.(*kmsg.ShareFetchRequest).MaxRecords,
 		throttle:   time.Duration(resp.ThrottleMillis) * time.Millisecond,
 		lock:       lock,
 	})
-	pr.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota, so its members of the group slow down; the group redelivers the fetch's records when their locks expire, "+unlessFinished,
+	pr.log.Log(kgo.LogLevelWarn, "a fetch exceeded the client's quota, so the group's members on this client slow down; the group redelivers the fetch's records when their locks expire, "+unlessFinished,
 		"group", pr.group, "broker", n.id, "pause", pause, "bytes_per_second", int64(rate))
 }

@@ -124,7 +124,7 @@ func TestThrottlePausesOnlyThatClientsMembersOfTheGroup(t *testing.T) {
 				if tt.isPaused {
 					require.ErrorIs(t, err, context.DeadlineExceeded)
 					require.ErrorContains(t, err, "has exceeded the client's quota")
-					_, err = second.Poll(e.Within(3*time.Second), 1)
+					_, err = second.Poll(e.Within(4*time.Second), 1) // the rest of the pause, and the first member's turn
 				}
 				require.NoError(t, err)
 			}, txntest.NumBrokers(1)) // each broker enforces the quota separately
