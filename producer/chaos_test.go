@@ -17,6 +17,7 @@ import (
 	"github.com/ktxn/ktxn/internal/testkit"
 	"github.com/ktxn/ktxn/internal/testkit/faultnet"
 	"github.com/ktxn/ktxn/txnsession"
+	"github.com/ktxn/ktxn/txntest"
 )
 
 // TestChaos has transactions under random faults, cut short and repeated at random:
@@ -35,9 +36,26 @@ func TestChaos(t *testing.T) {
 	}
 }
 
+// chaosKit returns a kit, and a function that moves a partition's leader. That is nil on a real Kafka.
+//
+// Under TV2, kfake needs the corrections of txntest. Unlike Kafka, it begins a transaction for a late Produce that it
+// rejects, and the session then takes that transaction for a successor's. See TestKfakeBeginsTransactionsForZombies.
+func chaosKit(t *testing.T, b testkit.Backend) (k *kit, moveLeader func(topic string, partition, node int32) error) {
+	t.Helper()
+	if b == testkit.Embedded {
+		cluster := txntest.NewCluster(t, txntest.NumBrokers(3), txntest.SeedTopics(parts, "t"))
+		return kitOn(testkit.New(t, cluster.ListenAddrs(), "t")), cluster.MoveLeader
+	}
+	k = newKit(t, b)
+	if k.Fake == nil {
+		return k, nil
+	}
+	return k, k.Fake.MoveTopicPartition
+}
+
 func chaos(t *testing.T, seed uint64, b testkit.Backend) {
 	rng := rand.New(rand.NewPCG(seed, 7))
-	k := newKit(t, b)
+	k, moveLeader := chaosKit(t, b)
 	s, p := k.start(kgo.ProducerBatchMaxBytes(1024))
 	stop := make(chan struct{})
 	stopped := make(chan struct{})
@@ -74,10 +92,10 @@ func chaos(t *testing.T, seed uint64, b testkit.Backend) {
 			case 7:
 				f.Action, f.Code = faultnet.AnswerAfter, kerr.RequestTimedOut.Code
 			case 8:
-				if k.Fake == nil {
+				if moveLeader == nil {
 					continue
 				}
-				_ = k.Fake.MoveTopicPartition(k.Topic, int32(fr.IntN(parts)), int32(fr.IntN(3)))
+				_ = moveLeader(k.Topic, int32(fr.IntN(parts)), int32(fr.IntN(3)))
 				continue
 			}
 			if last != nil {

@@ -51,7 +51,12 @@ const parts = 4
 
 func newKit(t *testing.T, b testkit.Backend) *kit {
 	t.Helper()
-	k := &kit{Kit: b.Start(t, parts, kfake.NumBrokers(3))}
+	return kitOn(b.Start(t, parts, kfake.NumBrokers(3)))
+}
+
+// kitOn adds the clients to a kit.
+func kitOn(base *testkit.Kit) *kit {
+	k := &kit{Kit: base}
 	k.nc, k.raw = k.client(), k.Kgo()
 	return k
 }
@@ -61,8 +66,7 @@ func newKit(t *testing.T, b testkit.Backend) *kit {
 func inBubble(t *testing.T, test func(t *testing.T, k *kit)) {
 	t.Helper()
 	bubble.WithKit(t, func(base *testkit.Kit, _ *txntest.Cluster) {
-		k := &kit{Kit: base}
-		k.nc, k.raw = k.client(), k.Kgo()
+		k := kitOn(base)
 		test(k.T, k)
 	}, txntest.SeedTopics(parts, "t"))
 }
