@@ -3,7 +3,7 @@ module github.com/ktxn/ktxn/examples/checkout
 go 1.26.0
 
 require (
-	github.com/ktxn/ktxn v0.0.0-20270110105312-7ceff90321b0
+	github.com/ktxn/ktxn v0.0.0-20270110123537-73ad5e4c3c81
 	github.com/ktxn/ktxn/plugin/ktxnprom v0.0.0
 	github.com/prometheus/client_golang v1.25.0
 	github.com/stretchr/testify v1.12.1
